@@ -161,10 +161,10 @@ class AsyncClient(
         await self.close()
 
     async def close(self) -> None:
-        """Store the function calls that have been made, and close the client's connections. Their runs continue.
+        """Close the client's connections, once its function calls are stored. Their runs continue.
 
         Raises:
-            WarrenerError: That of a call that could not be stored, unless the program has awaited that call.
+            WarrenerError: That of a call of an `AsyncClient` that could not be stored, and that nobody has awaited.
         """
         try:
             await self.calls.close()

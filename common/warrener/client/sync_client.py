@@ -44,7 +44,7 @@ from warrener.core.errors import ClientClosedError, WarrenerError
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
     from warrener.client.blocking_function_calls import CallFuture, FunctionCallThread
-    from warrener.client.remote_function import WorkerFunction
+    from warrener.client.remote_function import PreparedCall, WorkerFunction
 
 
 class Run(BlockingWrapper[AsyncRun]):
@@ -196,7 +196,11 @@ class Client(BlockingWrapper[_CombinedClientApi]):
         return self._connection.has_api_token
 
     def close(self) -> None:
-        """Close the client's connections. The runs of unfinished function calls continue."""
+        """Close the client's connections, once its function calls are stored. Their runs continue.
+
+        Raises:
+            WarrenerError: That of a call of an `AsyncClient` that could not be stored, and that nobody has awaited.
+        """
         with self._start_lock:
             thread, self._thread, self._is_closed = self._thread, None, True
         if thread is not None:
@@ -355,6 +359,9 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
         return self._get_call_thread().map(*prepare_map(function, kwargs))
 
+    def _store_call(self, call: PreparedCall) -> str:
+        return get_result(self._wrapped._store_call(call)).id  # noqa: SLF001
+
     def _get_call_thread(self) -> FunctionCallThread:
         from warrener.client.blocking_function_calls import FunctionCallThread
 
@@ -362,9 +369,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
             if self._is_closed:
                 raise ClientClosedError
             if self._thread is None:
-                self._thread = FunctionCallThread(
-                    self._create_async_client, lambda call: get_result(self._wrapped.store_call(call)).id
-                )
+                self._thread = FunctionCallThread(self._create_async_client, self._store_call)
             return self._thread
 
 

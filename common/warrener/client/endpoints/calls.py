@@ -53,7 +53,7 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         from warrener.client.remote_function import prepare_call
 
         call = prepare_call(function, args, kwargs or {}, key=key, once=once, task=task)
-        run = await self.store_call(call)
+        run = await self._store_call(call)
         if not run.new and run.note:
             raise ConflictError(
                 f"the key {key!r} belongs to run {run.id}, which has another function, other arguments or other "
@@ -72,11 +72,11 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         if not is_run_id(call):
             raise NotFoundError(f"{call[:40]!r} is not the ID of a call, which has 16 letters and digits")
         found = await self.get_status(call, max_tasks=0)
-        if (function := RemoteFunction.find(await self.load_run_definition(found))) is None:
+        if (function := RemoteFunction.find(await self._load_run_definition(found))) is None:
             raise NotFoundError(f"{call} is a run of {found.workflow}, and not a call; use get_run")
         return self._create_call(AsyncCall(self, SubmittedRun(id=found.id, key=found.key, new=False), function))
 
-    async def store_call(self, call: PreparedCall) -> SubmittedRun:
+    async def _store_call(self, call: PreparedCall) -> SubmittedRun:
         """Submit a call in a request of its own."""
         request = build_raw_submission(call.function.definition, self._run_owner, [call.run])
         return (await self._send(SubmitResponse, request)).runs[0]
@@ -122,7 +122,8 @@ class AsyncCall:
                 function's exception.
             TimeoutError: If the call has not ended in time. It is not cancelled.
         """
-        if (result := await self._run.wait_for_result(compute_deadline(timeout), outputs=True)) is None:
+        result = await self._run._wait_for_result(compute_deadline(timeout), outputs=True)  # noqa: SLF001
+        if result is None:
             raise TimeoutError(f"timed out while call {self.id} has not ended; the call was not cancelled")
         return await self._function.read_value(result, self._connection.send, is_own=self._connection.is_local)
 

@@ -597,7 +597,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     @abstractmethod
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> RunHandle: ...
 
-    async def load_run_definition(self, run: RunDetailView) -> dict[str, Json]:
+    async def _load_run_definition(self, run: RunDetailView) -> dict[str, Json]:
         """Return the definition of a run's workflow, or nothing if it is gone."""
         path = build_path("workflows", run.workflow)
         try:
@@ -685,10 +685,10 @@ class AsyncRun:
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         deadline_s = compute_deadline(timeout)
-        await self.wait_for_result(deadline_s, outputs=False)
+        await self._wait_for_result(deadline_s, outputs=False)
         return await self._get_final_status(deadline_s)
 
-    async def wait_for_result(self, deadline_s: float, *, outputs: bool) -> RunResult | None:
+    async def _wait_for_result(self, deadline_s: float, *, outputs: bool) -> RunResult | None:
         """Wait until the run has finished, and return its result, or `None` once the deadline has passed."""
 
         def poll() -> Awaitable[Json]:
@@ -705,7 +705,7 @@ class AsyncRun:
         while not (detail := await self._retry_until(deadline_s, self.status)).is_finished:
             if time.monotonic() >= deadline_s:
                 raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            await self.wait_for_result(deadline_s, outputs=False)
+            await self._wait_for_result(deadline_s, outputs=False)
         return detail
 
     async def _retry_until(self, deadline_s: float, request: Callable[[], Awaitable[T]]) -> T:
@@ -735,7 +735,7 @@ class AsyncRun:
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         deadline_s = compute_deadline(timeout)
-        result = await self.wait_for_result(deadline_s, outputs=not self._is_python)
+        result = await self._wait_for_result(deadline_s, outputs=not self._is_python)
         has_succeeded = result is not None and result.state == RunState.SUCCEEDED
         if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
             from warrener.client.endpoints.return_values import read_run_exception
@@ -750,7 +750,8 @@ class AsyncRun:
         return await read_run_result(self._client, self.id)
 
     async def _load_definition(self) -> dict[str, Json]:
-        return await self._client.load_run_definition(await self._client.get_status(self.id, max_tasks=0))
+        run = await self._client.get_status(self.id, max_tasks=0)
+        return await self._client._load_run_definition(run)  # noqa: SLF001
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the run's succeeded tasks, by task name."""
