@@ -359,7 +359,7 @@ class RunStarter:
             self._retire_abandoned()
             raise ConflictError(
                 f"run {run.id} of {run.workflow} was interrupted under another version of Warrener, so this one cannot "
-                f"tell whether it is the same work. To continue it: warrener rerun {run.id} --watch. To start anew, "
+                f"tell whether it is the same work. To continue it: warrener rerun {run.id} --watch. To start again, "
                 "and repeat its finished calls, add --force"
             )
 

@@ -313,7 +313,8 @@ class DataReferences:
         if name in _SAME_PATH_METHODS or name in ("joinpath", "glob", "rglob"):
             return "/".join([evaluate(receiver), *(["**"] if name == "rglob" else []), *map(evaluate, call.args)])
         if name in ("with_name", "with_suffix") and len(call.args) == 1:
-            path, last = evaluate(receiver), evaluate(call.args[0])
+            path = evaluate(receiver)
+            last = evaluate(call.args[0])
             return f"{_get_parent(path)}/{_UNKNOWN if name == 'with_suffix' else ''}{last}"
         if name == "format":
             leaves += [*call.args, *call.keywords]

@@ -416,7 +416,8 @@ class _GraphBuilder:
         written = _reach(node for node in self._nodes if node.kind == code_graph.TASK)
         for name, node in data.items():
             if uses[Use.WRITE][name] in written and node.kind == code_graph.DATA:
-                node.kind, node.digest = code_graph.STATE, ""
+                node.kind = code_graph.STATE
+                node.digest = ""
                 node.edges.clear()
 
 

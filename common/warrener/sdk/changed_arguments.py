@@ -140,7 +140,8 @@ class _Comparison:
         if isinstance(before, dict) and all(type(key) is str for key in (*before, *after)):
             keys = [*before]
             initial = {keys[position]: part for position, part in initial.items()}
-            old, new = before, after
+            old = before
+            new = after
         else:
             new = list_parts(after) or {}
         names = [*(old.keys() ^ new.keys())]

@@ -70,7 +70,8 @@ class UnseenEffects:
                     setattr(owner, attribute, classmethod(_announce(getattr(owner, attribute).__func__)))
                 else:
                     wrapper = _announce(getattr(module, name))
-                    wrapper.__module__, wrapper.__qualname__ = package, name  # It is pickled by this name.
+                    wrapper.__module__ = package
+                    wrapper.__qualname__ = name  # It is pickled by this name.
                     setattr(module, name, wrapper)
             self._wrapped.add(package)
 
