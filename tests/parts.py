@@ -113,7 +113,7 @@ def main(names: list[str]) -> int:
     """List all parts if `names` is empty. Otherwise check that these parts exist, and return the exit code."""
     if not names:
         for name, part in PARTS.items():
-            sys.stdout.write(f"{name:<15}{part.subject}\n")
+            sys.stdout.write(f"{name:<17}{part.subject}\n")
     for name in names:
         if name not in PARTS:
             guess = "".join(f" Did you mean {close}?" for close in get_close_matches(name, PARTS, 1))

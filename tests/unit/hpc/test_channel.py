@@ -35,8 +35,7 @@ async def test_remote_reads_whole_handshake_before_reporting_error(
     await remote.communicate()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("module", ["target_server", "store_server", "diagnostics"])
+@pytest.mark.parametrize("module", ["target_server", "store_server", "environment_server", "diagnostics"])
 def test_remote_module_needs_only_standard_library_and_helper_archive(module: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "xz"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
     subprocess.run(

@@ -34,6 +34,7 @@ _SHIPPED_MODULES = {
         "core/shell_and_paths.py",
         "core/sizes.py",
         "core/system.py",
+        "core/text.py",
         "targets/environments/__init__.py",
         "targets/environments/agent.py",
         "targets/environments/images.py",
