@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-_MAX_CHANGES = 20
+MAX_CHANGES = 20
 """If more parts or names of an object have changed than this, all of them count as changed."""
 _MAX_SMALL_ITEMS = 200
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
@@ -126,9 +126,9 @@ class _Comparison:
             return [] if self._is_same(before, after) else [()]
         initial = self._initial_parts.get(id(after), {})
         ways = [(key, *way) for key, part in initial.items() for way in self.list_changes(old_parts[key], part)]
-        if len(ways) > _MAX_CHANGES:
+        if len(ways) > MAX_CHANGES:
             ways = [*dict.fromkeys((None, *way[1:]) for way in ways)]
-        if len(ways) > _MAX_CHANGES:
+        if len(ways) > MAX_CHANGES:
             ways = [*dict.fromkeys(way[:-1] if isinstance(way[-1], tuple) else way for way in ways)]
         return self._list_own_change(before, after, old_parts, initial) + ways
 
@@ -148,9 +148,9 @@ class _Comparison:
         for key, part in old.items():
             if key in new and not (key in initial and initial[key] is new[key]) and not self._is_same(part, new[key]):
                 names.append(key)
-            if len(names) > _MAX_CHANGES:
+            if len(names) > MAX_CHANGES:
                 break
-        if 0 < len(names) <= _MAX_CHANGES and type(names[0]) is str:
+        if 0 < len(names) <= MAX_CHANGES and type(names[0]) is str:
             return [(tuple(sorted(names)),)]
         return [()] if names or has_other_keys else []
 

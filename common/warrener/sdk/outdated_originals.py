@@ -19,10 +19,9 @@ from functools import lru_cache
 from types import BuiltinMethodType, CodeType, FrameType, FunctionType, GeneratorType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
-from warrener.sdk.changed_arguments import list_parts
+from warrener.sdk.changed_arguments import MAX_CHANGES, list_parts
 from warrener.sdk.code_references import is_user_module
 
-_MAX_DEPTH = 8
 _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 _LOADS = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL", "LOAD_NAME")
@@ -71,6 +70,8 @@ class OutdatedOriginals:
             for step in way:
                 values = [part for value in values for part in _follow(value, step)]
             change = f"{task} has changed its argument {name}"
+            if None in way or (names is None and any(len(list_parts(one) or ()) > MAX_CHANGES for one in values)):
+                change += f" (if more than {MAX_CHANGES} parts change, all count as changed)"
             for value in (value for value in values if type(value) not in _SCALARS):
                 earlier = self._outdated[id(value)].names if id(value) in self._outdated else ()
                 known = None if names is None or earlier is None else {*names, *earlier}
@@ -80,7 +81,7 @@ class OutdatedOriginals:
 
     def check(self, value: Any, use: str) -> None:
         """Fail the run if a value is outdated, or holds something that is. `use` says what is done with it."""
-        if self._outdated and (change := self._find(value, _MAX_DEPTH)):
+        if self._outdated and (change := self._find(value)):
             sys.settrace(None)
             self._abort(
                 f"{change}, but only in its own copy, and the workflow {use}. Let the task return the changed value, "
@@ -105,7 +106,7 @@ class OutdatedOriginals:
             return None
         values = [*frame.f_locals.values(), *map(frame.f_globals.get, frame.f_code.co_names)]
         has_code = any(isinstance(value, (ModuleType, type)) and _is_users_code(value) for value in values)
-        if not (has_code or frame.f_code.co_name.startswith("<") or self._find(values, _MAX_DEPTH)):
+        if not (has_code or frame.f_code.co_name.startswith("<") or self._find(values)):
             return None
         frame.f_trace = self._trace
         frame.f_trace_opcodes = True
@@ -188,24 +189,29 @@ class OutdatedOriginals:
                 return self._outdated[id(viewed)].change
         return ""
 
-    def _find(self, value: Any, depth: int) -> str:
+    def _find(self, root: Any) -> str:
         """Return the description of the change of an outdated object in a value, if there is one."""
-        if id(value) in self._outdated:
-            return self._outdated[id(value)].change
-        if type(value) in _SCALARS or not depth:
-            return ""
-        if change := self._find_viewed(value):
-            return change
-        is_collection = isinstance(value, (list, tuple, dict, set))
-        if is_collection and id(value) in self._harmless and self._harmless[id(value)][1] == len(value):
-            return ""
-        parts = value if is_collection else list_parts(value) or ()
-        parts = parts.values() if isinstance(parts, dict) else parts
-        for part in () if _SCALARS.issuperset(map(type, parts)) else [*parts]:
-            if change := self._find(part, depth - 1):
+        pending = [root]
+        visited: dict[int, Any] = {}
+        large: dict[int, tuple[Any, int]] = {}
+        while pending:
+            value = pending.pop()
+            if id(value) in self._outdated:
+                return self._outdated[id(value)].change
+            if type(value) in _SCALARS or id(value) in visited:
+                continue
+            visited[id(value)] = value
+            if change := self._find_viewed(value):
                 return change
-        if is_collection and len(value) > _MAX_SEARCHED_PARTS:
-            self._harmless[id(value)] = value, len(value)
+            is_collection = isinstance(value, (list, tuple, dict, set))
+            if is_collection and id(value) in self._harmless and self._harmless[id(value)][1] == len(value):
+                continue
+            parts = value if is_collection else list_parts(value) or ()
+            parts = parts.values() if isinstance(parts, dict) else parts
+            pending += () if _SCALARS.issuperset(map(type, parts)) else parts
+            if is_collection and len(value) > _MAX_SEARCHED_PARTS:
+                large[id(value)] = value, len(value)
+        self._harmless.update(large)
         return ""
 
 

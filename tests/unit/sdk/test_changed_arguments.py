@@ -151,10 +151,15 @@ def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     "a = np.ones(4)\nclean(a[:2], 'x *= 2')\na.sum()", "a = np.ones(4)\nv = a[:2]\nclean(a, 'x *= 2')\nv[0]",
     "a = np.ones(4)\nclean(a[:2], 'x *= 2')\na[1]", "keys = tables.keys()\nclean(tables, 'x[1] = 1')\nlen(keys)",
     "later = (n for n in rows)\nclean(rows)\nlist(later)", "count = rows.count\nclean(rows)\ncount(1)",
-    "clean(rows)\n'{rows}'.format(**locals())",
+    "clean(rows)\n'{rows}'.format(**locals())", "deep = [[[[[[[[[[[[rows]]]]]]]]]]]]\nclean(rows)\nstr(deep)",
+    "lists.append(lists)\nlists.append(rows)\nclean(rows)\nstr(lists)",
 ])  # fmt: skip
 def test_function_that_uses_the_original_fails(body: str) -> None:
-    assert run_function(body).startswith("clean has changed its argument rows, but only in its own copy")
+    assert run_function(body).startswith("clean has changed its argument rows")
+
+
+def test_refusal_names_the_limit_above_which_all_parts_count_as_changed() -> None:
+    assert "more than 20 parts" in run_function("clean(many, 'for y in x[:30]: y.clear()')\nstr(many[59])")
 
 
 def test_argument_is_forgotten_only_if_nothing_else_has_a_part_of_it() -> None:
