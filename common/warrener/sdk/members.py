@@ -11,6 +11,8 @@ A key has no dot, so `warrener.sdk.variables` can join keys to a name. One in an
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from types import FunctionType, MemberDescriptorType
 from typing import Any
@@ -50,7 +52,7 @@ def set_member(owner: Any, key: str, value: Any) -> None:
     """Assign a member of an object, or remove it if the value is `DELETED`.
 
     Raises:
-        FixedMemberError: For the value of an enum, the default of a model, and `CACHED_RESULT`.
+        FixedMemberError: For the value of an enum, and for `CACHED_RESULT`.
     """
     kind = type(owner)
     if issubclass(kind, dict):
@@ -149,9 +151,32 @@ def _set_class_member(cls: Any, key: str, value: Any) -> None:
     elif hasattr(cls, "__members__"):
         raise FixedMemberError("it is the value of an enum; compute it in a variable of the module first")
     else:
-        raise FixedMemberError(
-            "it is the default of a pydantic model; use default_factory, or compute it in a module's variable first"
-        )
+        _set_model_default(cls, key[1:-1], value)
+
+
+def _set_model_default(model: Any, name: str, value: Any) -> None:
+    """Assign the default of a pydantic model. Each of the user's models is rebuilt, because it may contain that one."""
+    from typing import get_args
+
+    from warrener.sdk.code_references import is_user_module
+
+    field = model.model_fields[name]
+    setattr(field, "default_factory" if field.default_factory else "default", value)
+    models = [sys.modules["pydantic"].BaseModel]
+    for known in models:
+        models += known.__subclasses__()
+    outdated = {id(one) for one in models if is_user_module(sys.modules.get(one.__module__))}
+
+    def rebuild(hints: Iterable[Any]) -> None:
+        for hint in hints:
+            rebuild(get_args(hint))
+            if id(hint) in outdated:
+                outdated.remove(id(hint))
+                hint.model_rebuild(raise_errors=False)  # This resolves its forward references.
+                rebuild(inner.annotation for inner in hint.model_fields.values())
+                hint.model_rebuild(force=True, raise_errors=False)
+
+    rebuild(models)
 
 
 def _list_function_members(function: Any) -> dict[str, Any]:

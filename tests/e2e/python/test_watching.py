@@ -102,12 +102,6 @@ def test_task_can_pickle_wrapped_functions_and_knows_its_run(terminal: Terminal)
     [
         ("class Clock(enum.Enum):\n    NOW = time.time_ns()", "Clock.NOW.value", "Clock.NOW differs"),
         pytest.param(
-            "import pydantic\nclass Row(pydantic.BaseModel):\n    at: int = time.time_ns()",
-            "Row().at",
-            "Row.at differs",
-            marks=slow,
-        ),
-        pytest.param(
             "@functools.cache\ndef stamp():\n    return time.time_ns()", "stamp()", "stamp() differs", marks=slow
         ),
     ],
@@ -117,6 +111,24 @@ def test_value_that_cannot_be_set_fails_with_its_name(terminal: Terminal, defini
     status, output = run(terminal, f"return {use}, read()", top_level)
     assert status == 1
     assert name in output
+
+
+def test_task_takes_the_callers_default_of_a_pydantic_model(terminal: Terminal) -> None:
+    top_level = """
+        import pydantic, time
+        class Table(pydantic.BaseModel):
+            rows: "list[Row]"
+        class Row(pydantic.BaseModel):
+            at: int = time.time_ns()
+        class Report(pydantic.BaseModel):
+            table: Table
+
+        @task
+        def read():
+            return Row().at, Report(table={"rows": [{}]}).table.rows[0].at
+    """
+    status, output = run(terminal, "assert read() == (Row().at, Row().at)", top_level)
+    assert status == 0, output
 
 
 @slow
