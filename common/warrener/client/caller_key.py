@@ -13,14 +13,19 @@ from functools import cache
 from pathlib import Path
 
 from warrener.client.state_directory import get_default_state_dir
-from warrener.sdk.state_encryption import create_key
+from warrener.sdk.state_encryption import add_keys, create_key
 
 _KEY_FILE = "warrener-caller.key"
 
 
 def get_caller_key(directory: Path) -> str:
-    """Return the key for the programs in a directory. A server that gets it cannot read those of other directories."""
-    return hmac.digest(_read_user_key(), os.fsencode(directory), "sha256").hex()
+    """Return the key for the programs in a directory, and let this process decrypt their results with it.
+
+    A server that gets it cannot read the state of other directories.
+    """
+    key = hmac.digest(_read_user_key(), os.fsencode(directory), "sha256").hex()
+    add_keys([key])
+    return key
 
 
 @cache

@@ -103,6 +103,7 @@ class CallEncoder:
         for module in list_related_modules(sys.modules["__main__"]):
             baseline.add(module)
         self._caller = Caller(baseline, self._store_bytes, ImportValues(imports_dir), key)
+        self._key = key
         self._constants = ConstantStore()
         self._constants.files[COMMAND_LINE_FILE] = self._caller.encrypt(sys.argv, "the command line")
         self._lock = threading.RLock()
@@ -143,7 +144,7 @@ class CallEncoder:
         self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> dict[str, Json]:
         """Return the arguments of the job, including the hidden ones."""
-        encoder = Encoder(self._store, for_definition=True, reduce=self._reduce)
+        encoder = Encoder(self._store, for_definition=True, secret_key=self._key, reduce=self._reduce)
         arguments = {"args": [*args], "kwargs": {**kwargs}, "initargs": [*self._initargs]}
         nodes = {name: encoder.encode(value, INLINE_ITEM_BYTES, name=name) for name, value in arguments.items()}
         self._caller.code += encoder.named_classes

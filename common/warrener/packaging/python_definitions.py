@@ -249,7 +249,7 @@ class DefinitionBuilder:
         starts with the state of this process.
         """
         constants = ConstantStore()
-        fixed = self._encode_constants(arguments or {}, constants)
+        fixed = self._encode_constants(arguments or {}, constants, caller.key if caller else "")
         # A call from Python may contradict an annotation, as it could without Warrener.
         declarations = self._list_declarations(has_shapes=caller is None)
         declarations = {name: fields for name, fields in declarations.items() if name not in fixed}
@@ -323,9 +323,9 @@ class DefinitionBuilder:
                 raise InvalidWorkflowError([f"{self._location}: parameter {name}: {message}"])
         return files
 
-    def _encode_constants(self, arguments: Mapping[str, Any], constants: ConstantStore) -> dict[str, Json]:
+    def _encode_constants(self, arguments: Mapping[str, Any], constants: ConstantStore, key: str) -> dict[str, Json]:
         """Return the encoded form of those arguments that cannot be parameters."""
-        encoder = Encoder(constants, for_definition=True)
+        encoder = Encoder(constants, for_definition=True, secret_key=key)
         fixed = dict[str, Json]()
         for name, parameter in self._parameters.items():
             if name not in arguments:

@@ -33,6 +33,7 @@ from warrener.sdk.encoding import (
 )
 from warrener.sdk.futures import Future
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
+from warrener.sdk.state_encryption import get_job_key
 from warrener.sdk.storage import ConstantStore, ValueStore, build_reference
 from warrener.sdk.task_fields import escape, iter_leaves
 from warrener.sdk.variables import is_code
@@ -166,8 +167,9 @@ class CallValues:
     # ── Arguments ──
 
     def encode_arguments(
-        self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *, is_stored: bool
-    ) -> dict[str, Any]:
+        self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *,
+        is_stored: bool, is_for_caller: bool = False,
+    ) -> dict[str, Any]:  # fmt: skip
         """Return the `nodes` of some arguments, their `paths`, stored `values` and `code`, and report their futures.
 
         Unless `is_stored`, the result only serves to identify the call.
@@ -201,6 +203,7 @@ class CallValues:
             capture_path=capture_path,
             for_definition=True,
             pickle_key=self.pickle_key,
+            secret_key=get_job_key(is_for_caller=is_for_caller),
             reduce=note_code,
         )
         nodes = {}
@@ -285,7 +288,7 @@ class CallValues:
         """Return the `result` of a workflow with its stored `values`. The outputs that it names are delivered."""
         from warrener.sdk.previews import add_previews
 
-        encoded = self.encode_arguments({"": value}, id, is_stored=True)
+        encoded = self.encode_arguments({"": value}, id, is_stored=True, is_for_caller=True)
         for path in encoded["paths"]:
             self.provide_path(path)
         self._store.written = encoded["values"]

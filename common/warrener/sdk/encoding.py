@@ -37,7 +37,7 @@ VARIABLES_ARGUMENT = "__variables__"
 STATE_ARGUMENT = "__state__"
 """See `warrener.sdk.caller_state`."""
 PLAIN_DIGEST = "plain"
-"""The entry of a reference to an encrypted function that has the digest of its pickle."""
+"""The entry of a reference to an encrypted pickle that has the digest of its plain form."""
 CHANGED_ARGUMENTS = "changed"
 """The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
 CODE_ARGUMENT = "__code__"
@@ -103,17 +103,18 @@ def drop_hidden_arguments(kwargs: Any) -> Any:
 
 
 def drop_encryption(kwargs: dict[str, Any]) -> dict[str, Any]:
-    """Return what identifies the work in some encoded arguments: not the state, nor how a function was encrypted."""
+    """Return what identifies the work in some encoded arguments: not the state, nor how a pickle was encrypted."""
 
     def restore(node: Any) -> Any:
-        if get_tag(node) == "result":
-            return {**node, VALUE: restore(node[VALUE])}
-        if get_tag(node) == "stored" and PLAIN_DIGEST in node:
+        if isinstance(node, list):
+            return [restore(item) for item in node]
+        if not isinstance(node, dict) or (tag := get_tag(node)) == "data":
+            return node
+        if tag == "stored" and PLAIN_DIGEST in node:
             return {**{key: item for key, item in node.items() if key != PLAIN_DIGEST}, VALUE: node[PLAIN_DIGEST]}
-        return node
+        return {key: restore(item) for key, item in node.items()}
 
-    kept = {name: node for name, node in kwargs.items() if name not in (STATE_ARGUMENT, CODE_ARGUMENT)}
-    return {**kept, FUNCTION_ARGUMENT: restore(kept[FUNCTION_ARGUMENT])} if FUNCTION_ARGUMENT in kept else kept
+    return {name: restore(node) for name, node in kwargs.items() if name not in (STATE_ARGUMENT, CODE_ARGUMENT)}
 
 
 def has_pickle(node: Any) -> bool:

@@ -63,7 +63,7 @@ from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.side_effects import is_user_code
 from warrener.sdk.signatures import read_signature
-from warrener.sdk.state_encryption import add_keys, decrypt
+from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
 from warrener.sdk.storage import ValueStore, list_tree
 
 if TYPE_CHECKING:
@@ -321,7 +321,7 @@ class FunctionCall:
         self._list_changed_arguments = list  # This frees the arguments.
         limit = INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
         try:
-            encoder = Encoder(self._store, capture_path=self._capture_path, pickle_key=request["pickle_key"])
+            encoder = self.create_encoder(self._store, self._capture_path)
             node = encoder.encode(result, limit, name="result")
         except SerializationError as error:
             self.is_retryable = False
@@ -407,8 +407,12 @@ class FunctionCall:
         """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""
         from warrener.sdk.exceptions import encode_exception
 
-        encoder = Encoder(store, pickle_key=self._request["pickle_key"])
-        return encode_exception(error, traceback_text, encoder, secrets=self._secrets)
+        return encode_exception(error, traceback_text, self.create_encoder(store), secrets=self._secrets)
+
+    def create_encoder(self, store: ValueStore, capture_path: Callable[[Any], Any] = lambda _: None) -> Encoder:
+        """Return the encoder for what the function returns or raises."""
+        key = get_job_key(is_for_caller=is_executor_call(self._request["function"]))
+        return Encoder(store, capture_path=capture_path, pickle_key=self._request["pickle_key"], secret_key=key)
 
     def _prepare_imports(self, on_import: Callable[[Any], None] | None) -> None:
         if not self._is_private:

@@ -4,6 +4,8 @@ Unpickling runs code of the producer's choice, so a consumer must know who that 
 front of its pickles. The scheduler derives the key from the project, the run's owner and the worker's pool, so a job
 accepts exactly the pickles of jobs that have the same rights. The constants of a workflow are a part of its code, and
 need no HMAC. Services never use this module.
+
+A pickle that holds a secret, such as pydantic's `SecretStr`, is encrypted behind its HMAC, like a caller's state.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from typing import Any
 
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.state_encryption import decrypt
+from warrener.sdk.state_encryption import MAGIC, decrypt
 
 ALLOW_VARIABLE = "WARRENER_ALLOW_PICKLE"
 DIRECTORY_REFERENCE = "."
@@ -61,6 +63,11 @@ def create_pickler(file: Any, reduce: Callable[[Any], Any], refer: Callable[[Any
     if refer is not None:
         Pickler.persistent_id = staticmethod(refer)
     return Pickler(file, protocol=5)
+
+
+def is_secret(item: Any) -> bool:
+    """Return whether the class of an object declares it a secret, in the way of pydantic."""
+    return hasattr(type(item), "get_secret_value")
 
 
 def has_own_format(error: BaseException) -> bool:
@@ -143,6 +150,8 @@ def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
 
     file = io.BytesIO(signed)
     file.seek(_MAC_BYTES)
+    if signed.startswith(MAGIC, _MAC_BYTES):
+        file = io.BytesIO(decrypt(file.read()))
     try:
         return Unpickler(file).load()
     except Exception as error:

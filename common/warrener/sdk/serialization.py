@@ -28,6 +28,7 @@ from warrener.sdk import arrays, pickling
 from warrener.sdk.conversion import convert, find_object, get_class_name
 from warrener.sdk.encoding import (
     PICKLE_MARK,
+    PLAIN_DIGEST,
     TAG,
     VALUE,
     SerializationError,
@@ -37,6 +38,7 @@ from warrener.sdk.encoding import (
     iter_references,
     to_plain,
 )
+from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer, build_reference, hash_tree
 
 INLINE_BYTES = 32 * 1024
@@ -94,6 +96,7 @@ class Encoder:
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
         pickle_key: Signs the pickles.
+        secret_key: Encrypts the pickles that hold a secret.
         reduce: See `warrener.sdk.pickling.dump`.
 
     Attributes:
@@ -108,6 +111,7 @@ class Encoder:
         capture_path: Callable[[Any], dict[str, Any] | None] = lambda _: None,
         for_definition: bool = False,
         pickle_key: str = "",
+        secret_key: str = "",
         reduce: Callable[[Any], Any] = lambda _: NotImplemented,
     ) -> None:
         self.named_classes: set[type] = set()
@@ -117,6 +121,7 @@ class Encoder:
         self._capture_path = capture_path
         self._for_definition = for_definition
         self._pickle_key = pickle_key
+        self._secret_key = secret_key
         self._get_class_name = functools.cache(_find_class_name)
 
     def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
@@ -316,18 +321,31 @@ class Encoder:
         if isinstance(value, (Iterator, io.IOBase)):  # A copy would not advance with the original.
             advice = "return its path" if isinstance(value, io.IOBase) else "convert it with list(…)"
             raise _UnsupportedError(f"has the type {name}, which cannot be passed between tasks; {advice}")
+        has_secret = False
+
+        def reduce(item: Any) -> Any:
+            nonlocal has_secret
+            has_secret = has_secret or pickling.is_secret(item)
+            return self._reduce(item)
+
         try:
-            data = pickling.dump(value, self._reduce)
+            data = pickling.dump(value, reduce)
         except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
             raise _UnsupportedError(
                 f"has the type {name}, which cannot be pickled ({error}); "
                 "create connections and locks in the task that uses them"
             ) from None
+        details = {"class": re.sub(r"[^\w.]", "", name)}
+        if has_secret and self._secret_key:
+            if self._for_definition:
+                signed = pickling.sign(self._pickle_key, data) + data
+                details[PLAIN_DIGEST] = importlib.import_module("hashlib").sha256(signed).hexdigest()
+            data = encrypt(self._secret_key, data)
         parts = pickling.sign(self._pickle_key, data), data
         # A constant is trusted because its file is in the code package.
         limit = 0 if self._for_definition and limit != UNLIMITED else limit
         node, size = self._encode_binary("pickle", lambda file: file.writelines(parts), len(data), limit)
-        return {**node, "class": re.sub(r"[^\w.]", "", name)}, size + len(name) + 12
+        return {**node, **details}, size + len(name) + 12
 
     def _encode_object(self, value: Any, kind: Any, limit: int) -> Sized:
         tag = get_class_tag(kind)

@@ -20,7 +20,7 @@ from warrener.sdk.encoding import SerializationError
 
 VARIABLE_PREFIX = "encrypted:"
 """Starts each result of `hash_variable`."""
-_MAGIC = b"WRS1"
+MAGIC = b"WRS1"
 _KEY_ID_BYTES = 8
 _TAG_BYTES = 32
 _BLOCK_BYTES = 1024 * 1024
@@ -32,6 +32,11 @@ def add_keys(keys: Iterable[str]) -> None:
     _process_keys.extend(key for key in keys if key not in _process_keys)
 
 
+def get_job_key(*, is_for_caller: bool = False) -> str:
+    """Return the key with which a job encrypts a value for other jobs, or for the program that has started its run."""
+    return _process_keys[-1 if is_for_caller else 0] if _process_keys else ""
+
+
 def create_key() -> str:
     """Return a new random key."""
     return os.urandom(32).hex()
@@ -40,7 +45,7 @@ def create_key() -> str:
 def encrypt(key: str, data: bytes) -> bytes:
     """Return the form in which some state is stored."""
     tag = _sign(_sign(bytes.fromhex(key), b"tag"), data)
-    return b"".join([_MAGIC, _identify(key), tag, *_apply_stream(key, tag, memoryview(data))])
+    return b"".join([MAGIC, _identify(key), tag, *_apply_stream(key, tag, memoryview(data))])
 
 
 def decrypt(data: bytes, keys: Iterable[str] | None = None) -> bytes:
@@ -49,19 +54,22 @@ def decrypt(data: bytes, keys: Iterable[str] | None = None) -> bytes:
     Raises:
         SerializationError: If none of the keys fits, or if the data are damaged.
     """
-    if not data.startswith(_MAGIC):
+    if not data.startswith(MAGIC):
         return data
     import hmac
 
-    tag_start = len(_MAGIC) + _KEY_ID_BYTES
+    tag_start = len(MAGIC) + _KEY_ID_BYTES
     tag = data[tag_start : tag_start + _TAG_BYTES]
     for key in _process_keys if keys is None else keys:
-        if _identify(key) == data[len(_MAGIC) : tag_start]:
+        if _identify(key) == data[len(MAGIC) : tag_start]:
             plain = b"".join(_apply_stream(key, tag, memoryview(data)[tag_start + _TAG_BYTES :]))
             if not hmac.compare_digest(tag, _sign(_sign(bytes.fromhex(key), b"tag"), plain)):
                 raise SerializationError("the stored state is damaged; start a new run")
             return plain
-    raise SerializationError("the state was encrypted under another claims.key; restore that, or start a new run")
+    raise SerializationError(
+        "the value is encrypted with a key that this process lacks. Only the program that has started a run can read "
+        "a secret in its result; a job needs the claims.key of that time, so restore that, or start a new run"
+    )
 
 
 def hash_variable(value: str, directory: str) -> str:

@@ -64,6 +64,7 @@ from warrener.sdk.previews import add_previews
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.side_effects import UNKNOWN_CALL
+from warrener.sdk.state_encryption import get_job_key
 from warrener.sdk.storage import ValueStore
 
 _PROGRESS_INTERVAL_S = 0.5
@@ -220,7 +221,8 @@ def encode_result(result: Any, store: ValueStore, pickle_key: str, *, is_item: b
         return {TAG: "file", VALUE: store.add_path(str(full), link=True)} if is_copy else None
 
     limit = INLINE_ITEM_BYTES if is_item else INLINE_BYTES
-    node = Encoder(store, capture_path=capture_path, pickle_key=pickle_key).encode(result, limit, name="result")
+    encoder = Encoder(store, capture_path=capture_path, pickle_key=pickle_key, secret_key=get_job_key())
+    node = encoder.encode(result, limit, name="result")
     if isinstance(node, (list, dict)):
         add_previews(node, result, limit // 4)
     return node

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import secrets
 import subprocess
 import sys
@@ -88,6 +89,42 @@ def test_password_in_the_callers_state_is_stored_nowhere(terminal: Terminal, tmp
     assert find_password() == []
     assert "succeeded" in terminal.check_output("rerun", "last", "--watch")
     assert find_password() == []
+
+
+SECRET_VALUES = """
+from pydantic import BaseModel, SecretStr
+from warrener import Executor, task, workflow
+
+class Settings(BaseModel):
+    password: SecretStr
+
+def read():
+    return Settings(password=open("password").read())
+
+def echo(value):
+    return value
+
+@workflow
+def flow(given):
+    assert task(echo)([given] * 100) == [read()] * 100
+    return task(echo, worker="w")(task(read).submit())
+
+if __name__ == "__main__":
+    with Executor() as executor:
+        assert executor.submit(echo, read()).result() == read()
+    assert flow.run(read()) == read()
+"""
+
+
+def test_secret_in_arguments_and_results_is_stored_nowhere(terminal: Terminal, tmp_path: Path) -> None:
+    password = secrets.token_hex(12).encode()
+    (tmp_path / "password").write_bytes(password)
+    (tmp_path / "flow.py").write_text(SECRET_VALUES)
+    done = run_python(terminal, "flow.py")
+    assert done.returncode == 0, done.stderr
+    forms = [password, *(base64.b64encode(password[start : start + 21]) for start in range(3))]
+    files = (path for path in Path(terminal.environment["WARRENER_STATE"]).rglob("*") if path.is_file())
+    assert [path for path in files if any(form in path.read_bytes() for form in forms)] == []
 
 
 CONTEXT = """

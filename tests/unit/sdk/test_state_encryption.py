@@ -31,7 +31,7 @@ def test_equal_blocks_and_similar_texts_share_no_stream() -> None:
 
 def test_other_key_and_damage_are_refused() -> None:
     stored = encrypt(KEY, b"hunter2")
-    with pytest.raises(SerializationError, match=r"another claims\.key"):
+    with pytest.raises(SerializationError, match=r"claims\.key"):
         decrypt(stored, [OTHER_KEY])
     with pytest.raises(SerializationError, match="damaged"):
         decrypt(stored[:-1], [KEY])

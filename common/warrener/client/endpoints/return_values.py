@@ -14,7 +14,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.sdk.driver import DRIVER_TASK
-from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_digest, iter_references
+from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_digest, has_pickle, iter_references
 from warrener.sdk.exceptions import build_exception, decode_exception
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
@@ -99,6 +99,10 @@ async def _decode_exception_value(client: RunReader, run: str, task: TaskDetailV
 
 
 async def _decode(client: RunReader, run: str, node: Json, exception_of: str | None = None) -> Any:
+    if has_pickle(node):  # It may hold a secret.
+        from warrener.client.caller_key import get_caller_key
+
+        get_caller_key(Path.cwd())
     if not any(iter_references(node)):
         return _create_decoder(client, ValueStore(VALUES_DIR)).decode(node)
     return await _decode_with_files(client, run, node, exception_of)
