@@ -75,7 +75,7 @@ SECTIONS = {
         ("Size of an upload's list of files", "warrener.api.uploads:MAX_MANIFEST_BYTES", "Pack them in an archive."),
         (
             "Size of an undeclared data file in a Python package",
-            "warrener.packaging.function_packages:MAX_DATA_FILE_BYTES",
+            "warrener.sdk.imported_files:MAX_DATA_FILE_BYTES",
             "Declare it in `inputs`, or ignore it.",
         ),
         ("Files attached to an application", f"{_GATEWAY}.routes.applications:MAX_ATTACHMENTS", "Attach an archive."),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import gc
+import os
 import threading
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -74,13 +75,16 @@ def list_with_parents(name: str) -> list[str]:
     return [".".join(parts[:length]) for length in range(1, len(parts) + 1)]
 
 
-def find_modules(files: Mapping[str, Path], locate: ModuleLocator, names: Iterable[str] = ()) -> dict[str, LocalModule]:
+def find_modules(
+    files: Mapping[str, Path], locate: ModuleLocator, names: Iterable[str] = (), kept: Mapping[Path, bytes] = {}
+) -> dict[str, LocalModule]:
     """Return some modules, and all local modules that they import directly or indirectly, by name.
 
     Args:
         files: The files of the modules to start from, by module name.
         locate: Says where each top-level module is.
         names: Further modules to start from, which are ignored unless they are local.
+        kept: Sources by normalized absolute path, which take precedence over the files on the disk.
 
     Raises:
         OSError: If a file cannot be read.
@@ -93,17 +97,22 @@ def find_modules(files: Mapping[str, Path], locate: ModuleLocator, names: Iterab
             if name in seen:
                 continue
             seen.add(name)
-            if (path := files.get(name) or _find_file(name, locate(name.partition(".")[0]))) is not None:
-                source = read_bytes(path)
+            if (path := files.get(name) or _find_file(name, locate(name.partition(".")[0]), kept)) is not None:
+                source = kept[_normalize(path)] if _normalize(path) in kept else read_bytes(path)
                 package = name if path.name == "__init__.py" else name.rpartition(".")[0]
                 found[name] = LocalModule(path, source, frozenset(iter_imports(parse_source(source), package)))
                 pending.extend(found[name].imports)
     return found
 
 
-def _find_file(name: str, roots: Sequence[Path]) -> Path | None:
+def _normalize(path: Path) -> Path:
+    return Path(os.path.normpath(path))
+
+
+def _find_file(name: str, roots: Sequence[Path], kept: Mapping[Path, bytes]) -> Path | None:
     *parents, last = name.split(".")
     if not all((*parents, last)):
         return None
-    files = (root.joinpath(*parents, file) for root in roots for file in (f"{last}/__init__.py", f"{last}.py"))
-    return next((path for path in files if path.is_file()), None)
+    files = [root.joinpath(*parents, file) for root in roots for file in (f"{last}/__init__.py", f"{last}.py")]
+    earlier = (path for path in files if kept and _normalize(path) in kept)
+    return next(earlier, None) or next((path for path in files if path.is_file()), None)

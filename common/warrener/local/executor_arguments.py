@@ -28,6 +28,7 @@ from cachetools import TTLCache
 from warrener.core.json_utils import Json
 from warrener.files.workspace import open_store
 from warrener.local.embedded import Connection
+from warrener.packaging.code_versions import find_changed_modules
 from warrener.packaging.function_packages import FunctionPackage, list_notebook_classes
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
@@ -92,6 +93,7 @@ class CallEncoder:
         own_variables: Collection[str],
         is_own_server: bool,
     ) -> None:
+        find_changed_modules()  # A pickled function takes its lines along.
         self._directory = Path.cwd()
         self._initializer = initializer
         self._initargs = initargs

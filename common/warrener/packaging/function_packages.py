@@ -3,23 +3,22 @@
 A module is *local* unless it belongs to the standard library, to Warrener, or to a `site-packages` directory. Each
 local module is stored under its import name, so the package has one root even if the project has a `src/` layout or is
 an editable install. A function that cannot be imported, because it comes from a notebook or is defined inside another
-function, is pickled with cloudpickle. Only the job unpickles it.
+function, is pickled with cloudpickle. Only the job unpickles it. `warrener.packaging.code_versions` chooses the
+version of the files.
 """
 
 from __future__ import annotations
 
 import ast
-import dis
 import hashlib
 import importlib.util
 import inspect
 import json
+import linecache
 import os
 import re
 import sys
-import time
 import types
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -33,33 +32,30 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
+from warrener.packaging.code_versions import CodeVersion
 from warrener.packaging.credentials import may_hold_credentials
 from warrener.packaging.data_references import DataFile
 from warrener.packaging.module_fingerprints import ModuleFingerprints, was_packaged_by_0_3
 from warrener.packaging.module_names import FunctionNode, is_main_block
 from warrener.packaging.reachability import build_graph
-from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
+from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
 from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
 from warrener.sdk import pickling
 from warrener.sdk.code_graph import IMPORTS, CodeGraph
 from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import DecoratedFunction
+from warrener.sdk.imported_files import MAX_DATA_FILE_BYTES, OWN_PACKAGES, read_file
 from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
-from warrener.sdk.packaged_files import DATA_MARKER_FILE, GRAPH_FILE
+from warrener.sdk.packaged_files import DATA_MARKER_FILE, EARLIER_MARKER_FILE, GRAPH_FILE
 from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import ConstantStore
 
 Function = Callable[..., Any]
 
-MAX_DATA_FILE_BYTES = 4 * 1024 * 1024
-"""The size above which a file in a Python package counts as a data set, which has to be declared as an input."""
-_OWN_PACKAGES = frozenset({"warrener", "warrener_services", "warrener_plugins"})
 _TOOL_FILES = (".git*", ".keep", ".DS_Store", ".ipynb_checkpoints", IGNORE_FILE, ".*.sw?", "*.pyc", "*.ipynb")
 """Files and directories in a package that belong to the user's tools, and not to the package."""
-_CLOCK_SKEW_S = 60.0
-"""How far the clock of a file server may lag behind."""
 
 
 class FunctionPackage:
@@ -77,7 +73,7 @@ class FunctionPackage:
         name: The field `function` of a job that calls it.
 
     Raises:
-        InvalidRequestError: If the function cannot be packaged, or if a file has changed since it was imported.
+        InvalidRequestError: If the function cannot be packaged, or if no version of its files fits the program.
     """
 
     def __init__(
@@ -96,20 +92,19 @@ class FunctionPackage:
             used = used | pickled
         self.name = name or ""
         try:
-            self._modules = modules = find_modules(start, locate, used)
+            version = CodeVersion(start, locate, used)
+            self._modules = modules = version.modules
             paths = {_get_archive_name(name, module): module for name, module in modules.items()}
-            found = {name: path for name, path in _iter_package_files(modules, directory) if name not in paths}
+            found = {name: path for name, path in _iter_package_files(version, directory) if name not in paths}
             sources = found | {name: module.path for name, module in paths.items()}
             self._origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
             data = [name for name in found if name.endswith(".py") or not is_ignored(directory, self._origins[name])]
-            reasons = {name: _find_reason_to_omit(name, found[name]) for name in data}
-            small = {name for name, path in found.items() if _can_be_packaged(name, path)}
+            reasons = {name: _find_reason_to_omit(name, found[name], version) for name in data}
+            small = {name for name, path in found.items() if version.is_kept(path) or _can_be_packaged(name, path)}
             needed = (name for name in small if reasons.get(name) == "" or was_packaged_by_0_3(name))
-            contents = {name: found[name].read_bytes() for name in sorted(needed)}
+            contents = {name: version.read(found[name]) for name in sorted(needed)}
         except OSError as error:
             raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
-        for name, module in modules.items():
-            _check_unchanged(name, module)
         self._left_out = {self._origins[name]: reason for name, reason in reasons.items() if reason}
         files = {name: contents[name] for name in data if not reasons[name]}
         self._data = {
@@ -122,6 +117,9 @@ class FunctionPackage:
         earlier_files = {name: content for name, content in contents.items() if was_packaged_by_0_3(name)}
         self._earlier_fingerprints = ModuleFingerprints(modules, self._trees, earlier_files)
         self._has_workflow = function is not None
+        self._has_earlier_data = version.is_earlier and any(
+            read_file(str(found[name])) != content for name, content in files.items() if not name.endswith(".py")
+        )
         files |= {name: module.source for name, module in paths.items()}
         self._files |= files
         self._files[ORIGINS_FILE] = json.dumps({name: self._origins[name] for name in sorted(files)}).encode()
@@ -163,7 +161,8 @@ class FunctionPackage:
             "words": sorted({*re.findall(r"[A-Z_][A-Z0-9_]+", sources.decode(errors="replace").upper())}),
         }
         files = self._files | (constants.files if constants else {})
-        if self._has_workflow:
+        files |= {EARLIER_MARKER_FILE: b""} if self._has_earlier_data else {}
+        if self._has_workflow or self._has_earlier_data:
             origins = {name: path for name, path in self._origins.items() if name in files or name in self._data}
             fields = build_graph(self._modules, self._trees, self._data, origins)
             files[GRAPH_FILE] = json.dumps(fields, separators=(",", ":")).encode()
@@ -211,10 +210,9 @@ def _get_import_name(function: Function) -> str | None:
 def _is_in_main_block(function: Function) -> bool:
     """Return whether a script defines a function only when it is run, and not when it is imported."""
     code = function.__code__
-    with suppress(OSError):
-        blocks = filter(is_main_block, parse_source(Path(code.co_filename).read_bytes()).body)
-        return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
-    return False
+    linecache.checkcache(code.co_filename)
+    blocks = filter(is_main_block, parse_source("".join(linecache.getlines(code.co_filename)).encode()).body)
+    return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
 
 
 def list_local_modules(entry: Path) -> list[LocalModule]:
@@ -236,13 +234,13 @@ def _iter_start_files(
         loaded = sys.modules.get(function.__module__)
         file = (vars(loaded) if loaded else function.__globals__).get("__file__")
         name = get_module_name(function.__module__)
-        if file and (is_local_path(Path(file)) or locate(name)) and name.partition(".")[0] not in _OWN_PACKAGES:
+        if file and (is_local_path(Path(file)) or locate(name)) and name.partition(".")[0] not in OWN_PACKAGES:
             yield name, Path(file).absolute()
 
 
 def _locate_module(directory: Path, name: str) -> list[Path]:
     """Return the directories that contain a top-level module, if it is local."""
-    if name in _OWN_PACKAGES or name in sys.builtin_module_names or name == "__main__" or not name:
+    if name in OWN_PACKAGES or name in sys.builtin_module_names or name == "__main__" or not name:
         return []
     try:
         spec = importlib.util.find_spec(name)
@@ -258,14 +256,17 @@ def _get_archive_name(name: str, module: LocalModule) -> str:
     return name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
 
 
-def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> Iterator[tuple[str, Path]]:
+def _iter_package_files(version: CodeVersion, directory: Path) -> Iterator[tuple[str, Path]]:
     """Yield the name and the path of every module and data file in the packages among the modules."""
-    packages = {name: module.path.parent for name, module in modules.items() if module.is_package}
+    packages = {name: module.path.parent for name, module in version.modules.items() if module.is_package}
     excluded = [directory / "data", directory / "results"]
     for name, root in packages.items():
         if any(parent in packages for parent in list_with_parents(name)[:-1]):
             continue
-        for file in list_tree_files(root, skip=excluded, strict=False):
+        present = list_tree_files(root, skip=excluded, strict=False) if root.is_dir() else ()
+        deleted = {file for file in version.list_deleted(root) if {*excluded}.isdisjoint((root / file).parents)}
+        deleted -= select_git_ignored(root, deleted)
+        for file in [*(file for file in present if version.has(root / file)), *sorted(deleted)]:
             path = root / file
             if file.endswith(".py") and not all(part.isidentifier() for part in Path(file[:-3]).parts):
                 continue
@@ -284,7 +285,7 @@ def _can_be_packaged(name: str, path: Path) -> bool:
     return name.endswith(".py") or (is_regular and path.stat().st_size <= MAX_DATA_FILE_BYTES)
 
 
-def _find_reason_to_omit(name: str, path: Path) -> str:
+def _find_reason_to_omit(name: str, path: Path, version: CodeVersion) -> str:
     """Return why a file of a Python package cannot be packaged unasked, as the rest of a sentence, or nothing."""
     inner = name.partition("/")[2]
     if name.endswith(".py"):
@@ -293,82 +294,17 @@ def _find_reason_to_omit(name: str, path: Path) -> str:
         return CREDENTIALS_REASON
     if "/." in name:
         return "is a hidden file in a Python package"
+    if version.is_kept(path) and not path.is_symlink():
+        return ""
     if path.is_symlink() or not path.is_file():
         return "is in a Python package, but is not a regular file"
     is_large = path.stat().st_size > MAX_DATA_FILE_BYTES
     return f"is larger than the {MAX_DATA_FILE_BYTES >> 20} MiB that a Python package allows" if is_large else ""
 
 
-# ── Making sure that the package has the code that was imported ────────────────────────────────────────────────
-
-
 def _get_loaded_module(name: str) -> types.ModuleType | None:
     loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
     return loaded if getattr(loaded, "__file__", None) else None
-
-
-def _check_unchanged(name: str, module: LocalModule) -> None:
-    """Raise `InvalidRequestError` if a loaded module's functions differ from those in its file."""
-    if (loaded := _get_loaded_module(name)) is None:
-        return
-    if module.path.stat().st_ctime < _get_process_start_s():
-        return
-    # A test runner may compile its modules differently, for example to rewrite their assertions.
-    if not isinstance(getattr(loaded, "__loader__", None), importlib.machinery.SourceFileLoader):
-        return
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            current = {*map(_describe_code, _iter_code(compile(module.source, module.path, "exec", dont_inherit=True)))}
-    except (SyntaxError, ValueError):
-        current = set()
-    edited = [
-        (function.__code__.co_firstlineno, function.__qualname__)
-        for function in _iter_functions(loaded)
-        if function.__code__.co_filename == loaded.__file__ and _describe_code(function.__code__) not in current
-    ]
-    for line, edited_name in edited:
-        raise InvalidRequestError(
-            f"{module.path}:{line}: {edited_name} has been edited since it was imported, so its workflow may be out "
-            "of date; restart Python, or reload the module"
-        )
-
-
-def _get_process_start_s() -> float:
-    """Return a Unix time shortly before this process started."""
-    age_s = system.get_uptime_s() - system.ProcessStatus(os.getpid()).started_s
-    return time.time() - age_s - _CLOCK_SKEW_S
-
-
-def _describe_code(code: types.CodeType) -> str:
-    """Return what some code does, wherever it stands. IPython's `%autoreload` compiles a function on its own."""
-    steps = list[object]()
-    for instruction in dis.get_instructions(code):
-        if isinstance(instruction.argval, types.CodeType):
-            steps.append(_describe_code(instruction.argval))
-        elif instruction.opcode in dis.hasname:  # How it is loaded depends on whether it is known to be a module.
-            steps.append((instruction.opname.partition("_")[0], instruction.argval))
-        elif instruction.opname not in ("PUSH_NULL", "EXTENDED_ARG", "NOP"):
-            steps.append((instruction.opname, None if instruction.opcode in dis.hasjrel else instruction.argval))
-    return repr([code.co_name, steps])
-
-
-def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _iter_code(constant)
-
-
-def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
-    """Yield the functions and methods that a module has under their own names, without their decorators."""
-    classes = [item for item in vars(module).values() if type(item) is type and item.__module__ == module.__name__]
-    for owner in (module, *classes):
-        for name, item in [*vars(owner).items()]:
-            plain = item
-            for _ in range(10):
-                plain = inspect.getattr_static(plain, "__wrapped__", plain)
-            if isinstance(plain, types.FunctionType) and plain.__code__.co_name == name:
-                yield plain
 
 
 # ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────

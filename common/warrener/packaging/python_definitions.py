@@ -33,6 +33,7 @@ from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.project_environment import find_project_python
 from warrener.fs.python_projects import find_project_root
+from warrener.packaging.code_versions import find_changed_modules
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.python_parameters import (
     WorkflowParameter,
@@ -165,6 +166,7 @@ class DefinitionBuilder:
     """Builds the definition of one workflow. Every method raises `InvalidWorkflowError` with the user's line."""
 
     def __init__(self, workflow: WorkflowFunction[..., Any]) -> None:
+        self._changed_files = find_changed_modules()
         self._workflow = workflow
         self._settings = workflow.settings
         self._location = locate_function(workflow.function)
@@ -183,7 +185,7 @@ class DefinitionBuilder:
         """The file that defines the workflow, or None in a notebook or the REPL."""
         namespace = inspect.unwrap(self._workflow.function).__globals__
         file = namespace.get("__file__")
-        return Path(file).absolute() if file and Path(file).is_file() else None
+        return Path(file).absolute() if file and (file in self._changed_files or Path(file).is_file()) else None
 
     @property
     def directory(self) -> Path:

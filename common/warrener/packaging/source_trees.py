@@ -79,6 +79,14 @@ def list_git_ignored(directory: Path) -> set[str]:
     return {name.rstrip("/") for name in output.split("\0")}
 
 
+def select_git_ignored(directory: Path, names: Collection[str]) -> set[str]:
+    """Return those of some paths below a directory that git ignores. They need not exist."""
+    with suppress(InvalidRequestError):  # It ignores none of them, or there is no repository.
+        if names:
+            return {*_run_git(directory, "-c", "core.quotePath=false", "check-ignore", "--", *names).splitlines()}
+    return set()
+
+
 def _fetch_and_checkout(directory: Path, url: str, revision: str) -> str:
     _run_git(directory, "init", "-q")
     try:

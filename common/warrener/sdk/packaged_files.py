@@ -8,10 +8,15 @@ therefore compares the two, and fails if somebody else has changed the file:
 
 A file that the code itself writes, such as a watermark, is its *own*, and is not compared. Most such files are known
 from the source. The site remembers the others when a job writes them, for as long as the modules stay the same.
+
+A program that has not been restarted since a `git pull` packages an earlier version on purpose, so packaging again
+would not help. In its jobs, `open` reads the packaged copy of a changed file. Any other way to read it still fails.
 """
 
 from __future__ import annotations
 
+import builtins
+import io
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping
@@ -20,6 +25,7 @@ from os import stat  # Later, `os.stat` reports each call as a use of the file.
 from typing import Any, NoReturn
 
 from warrener.sdk import code_graph
+from warrener.sdk.audit_events import is_watched, replace_function, unwatched
 from warrener.sdk.code_graph import CodeGraph, Node
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE
 from warrener.sdk.journal import CREATED, READ, SPAWNED, STILL_OPEN, UPDATED, Journal, append_lines, read_lines
@@ -28,6 +34,8 @@ GRAPH_FILE = ".graph.json"
 """The file of a code package with its `CodeGraph`. Packages of version 0.3 have none."""
 DATA_MARKER_FILE = ".has-data"
 """A code package has this empty file if it has data files. The jobs of other packages need not read its graph."""
+EARLIER_MARKER_FILE = ".is-earlier"
+"""A code package has this empty file if its project already had a later version when it was built."""
 OWN_FILES_DIR = "own-files"
 """The directory of a site with the files that jobs have been seen to write, for each workflow directory."""
 _MAX_REPORTED_FILES = 50
@@ -40,6 +48,24 @@ def load_graph(code_dir: str) -> CodeGraph | None:
     with suppress(FileNotFoundError), open(os.path.join(code_dir, GRAPH_FILE), "rb") as file:
         return CodeGraph(json.load(file))
     return None
+
+
+_copy_finders: list[Callable[[str], str | None]] = []
+
+
+def _redirect_reads(find_copy: Callable[[str], str | None]) -> None:
+    """Let `open` read the file that a function returns for a path, if any. This replaces the previous function."""
+    original = builtins.open
+
+    def open_copy(file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
+        if isinstance(file, (str, bytes, os.PathLike)) and not mode.strip("rbt"):
+            file = _copy_finders[0](os.fsdecode(file)) or file
+        return original(file, mode, *args, **kwargs)
+
+    is_first = not _copy_finders
+    _copy_finders[:] = [find_copy]
+    if is_first:
+        builtins.open = replace_function(io, "open", open_copy)
 
 
 class ProjectCopies:
@@ -100,10 +126,25 @@ class PackagedFiles:
         self._has_spawned = False
         self._is_in_project = not request["is_private"]
         roots = request["kwargs"].get(CODE_ARGUMENT, {}).get(VALUE, {}).get("roots")
-        is_watched = roots is not None or request.get("is_workflow_function")
-        has_data = is_watched and os.path.exists(os.path.join(request["code"], DATA_MARKER_FILE))
+        self._is_earlier = os.path.exists(os.path.join(request["code"], EARLIER_MARKER_FILE))
+        if self._is_earlier and roots is None and not request.get("is_workflow_function"):
+            roots = []  # It is a call of an `Executor`.
+        is_compared = roots is not None or request.get("is_workflow_function")
+        has_data = is_compared and os.path.exists(os.path.join(request["code"], DATA_MARKER_FILE))
         if has_data and (graph := load_graph(request["code"])) is not None:
             self._load(graph, roots)
+            if self._is_earlier and self._is_in_project:
+                _redirect_reads(self._find_copy)
+
+    def _find_copy(self, path: str) -> str | None:
+        """Return the packaged copy of a file of the project, if somebody else has changed that."""
+        if os.path.basename(path) not in self._basenames or not is_watched():
+            return None
+        with unwatched():
+            node = self._by_path.get(os.path.realpath(path))
+            if node is None or node.file in self._own or not self._copies.is_changed(node) or self._find_own(node):
+                return None
+        return os.path.join(self._request["code"], node.file)
 
     def _load(self, graph: CodeGraph, roots: list[int] | None) -> None:
         request = self._request
@@ -172,9 +213,11 @@ class PackagedFiles:
         is_call_at_work = node.file in self._updated and node.file in self._versions
         if not is_call_at_work and self._copies.is_changed(node) and not self._find_own(node):
             path = self._graph.origins[node.file]
+            advice = "deploy or run the workflow again (for a rerun, add --with)"
+            advice = "restart the program that has submitted the work" if self._is_earlier else advice
             self._refuse(
                 f"{path} has been {'changed' if version else 'removed'} since the workflow's code was packaged, and a "
-                "run uses only one version of its code; deploy or run the workflow again (for a rerun, add --with), "
+                f"run uses only one version of its code; {advice}, "
                 "or, if the file is live data, list it in .warrenerignore first"
             )
         self._versions.setdefault(node.file, version)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import inspect
 import json
 import pickle
 import sys
@@ -13,8 +14,9 @@ from types import ModuleType
 import pytest
 
 from warrener.core.errors import InvalidRequestError
-from warrener.packaging.function_packages import MAX_DATA_FILE_BYTES, FunctionPackage
+from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.uploads import Upload
+from warrener.sdk.imported_files import MAX_DATA_FILE_BYTES, watch_imports
 from warrener.sdk.job import CATALOG_FILE
 
 ETL = """\
@@ -66,6 +68,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Loader]:
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.syspath_prepend(tmp_path / "src")
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    watch_imports()
 
     def forget() -> None:
         for name in [name for name in sys.modules if name.partition(".")[0] in ("etl", "lab")]:
@@ -141,10 +144,61 @@ def test_file_that_a_package_lacks_stops_an_upload_until_it_is_ignored(load: Loa
     build(module).check_files(is_local=False)
 
 
-def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_path: Path) -> None:
+def test_package_keeps_the_imported_version_after_a_pull(load: Loader, tmp_path: Path) -> None:
     module = load()
+    before = build(module).digest
+    (tmp_path / "etl.py").write_text("def broken(:\n")
+    (tmp_path / "lazy.py").write_text("import never_imported\n")
+    (tmp_path / "space/dynamic.py").unlink()
+    (tmp_path / "src/lab/maths.py").rename(tmp_path / "src/lab/algebra.py")
+    assert build(module).digest == before
+    assert inspect.getsource(module.fit) == "def fit(x):\n    return x\n"
+
+
+@pytest.mark.parametrize(
+    ("edited", "expected"), [("never_imported.py", (b"<b>", b"X = 1")), ("src/lab/model.py", (b"<p>", b""))]
+)
+@pytest.mark.slow
+def test_other_files_come_from_the_disk_unless_an_imported_module_has_changed(
+    load: Loader, tmp_path: Path, edited: str, expected: tuple[bytes, bytes]
+) -> None:
+    module = load()
+    (tmp_path / "src/lab/templates/report.html").write_text("<b>")
+    (tmp_path / "space/dynamic.py").write_text("X = 1")
+    (tmp_path / edited).write_text("# A comment.\n")
+    files = build(module).modules
+    assert (files["lab/templates/report.html"], files["space/dynamic.py"]) == expected
+
+
+@pytest.mark.slow
+def test_reload_gives_the_new_version_and_keeps_it(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    build(module)
+    (tmp_path / "etl.py").write_text(ETL.replace("LIMIT = 1", "LIMIT = 2"))
+    importlib.reload(module)
+    assert b"LIMIT = 2" in build(module).modules["etl.py"]
+    (tmp_path / "etl.py").write_text(ETL.replace("LIMIT = 1", "LIMIT = 3"))
+    assert b"LIMIT = 2" in build(module).modules["etl.py"]
+
+
+@pytest.mark.slow
+def test_function_that_autoreload_has_replaced_gives_the_new_version(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    build(module)
+    path = tmp_path / "src/lab/maths.py"
+    path.write_text("def fit(x):\n    return -x\n")
+    module.fit.__code__ = compile(path.read_text(), path, "exec").co_consts[0]
+    assert build(module).modules["lab/maths.py"] == b"def fit(x):\n    return -x\n"
+
+
+@pytest.mark.slow
+def test_program_that_has_reloaded_only_a_part_of_a_pull_is_rejected(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    build(module)
     (tmp_path / "src/lab/maths.py").write_text("def fit(x):\n    return -x\n")
-    with pytest.raises(InvalidRequestError, match=r"maths\.py:1: fit has been edited since it was imported"):
+    (tmp_path / "etl.py").write_text(ETL.replace("LIMIT = 1", "LIMIT = 2"))
+    importlib.reload(module)
+    with pytest.raises(InvalidRequestError, match=r"maths\.py has been edited since .* modules of two versions"):
         build(module)
 
 
