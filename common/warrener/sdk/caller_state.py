@@ -228,8 +228,8 @@ def record_baseline(module: str) -> Baseline:
     """Return the variables of a module that is being imported, and of the user's modules that it uses."""
     from warrener.sdk.imported_files import FILES, watch_imports
 
-    watch_imports()
-    FILES.update()  # Not every loader asks `sys.meta_path`.
+    if watch_imports():
+        FILES.update()  # Not every loader asks `sys.meta_path`.
     baseline = Baseline(os.getcwd(), is_complete=False)
     for related in variables.list_related_modules(sys.modules[module]) if module in sys.modules else ():
         baseline.add(related)

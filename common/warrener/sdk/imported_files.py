@@ -186,9 +186,16 @@ def _select_users(directories: Iterable[object]) -> list[str]:
 FILES = ImportedFiles()
 
 
-def watch_imports() -> None:
-    """Record the present modules, and from now on each one at its import. Further calls do nothing."""
+def watch_imports() -> bool:
+    """Record the present modules, and from now on each one at its import. Further calls do nothing.
+
+    Returns:
+        False in a process of `warrener.sdk.job_main`, whose modules come from a code package, and are not recorded.
+    """
+    if getattr(getattr(sys.modules.get("__main__"), "main", None), "__module__", None) == "warrener.sdk.job_main":
+        return False
     if FILES not in sys.meta_path:
         sys.meta_path.insert(0, FILES)
         os.register_at_fork(after_in_child=FILES.renew_lock)
         FILES.update()
+    return True
