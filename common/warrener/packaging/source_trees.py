@@ -80,10 +80,13 @@ def list_git_ignored(directory: Path) -> set[str]:
 
 
 def select_git_ignored(directory: Path, names: Collection[str]) -> set[str]:
-    """Return those of some paths below a directory that git ignores. They need not exist."""
+    """Return those of some paths below a directory that git ignores. Neither they nor the directory need exist."""
+    base = next(ancestor for ancestor in (directory, *directory.parents) if ancestor.is_dir())
+    paths = {str((directory / name).relative_to(base)): name for name in names}
     with suppress(InvalidRequestError):  # It ignores none of them, or there is no repository.
-        if names:
-            return {*_run_git(directory, "-c", "core.quotePath=false", "check-ignore", "--", *names).splitlines()}
+        if paths:
+            output = _run_git(base, "-c", "core.quotePath=false", "check-ignore", "--", *paths)
+            return {name for path, name in paths.items() if path in output.splitlines()}
     return set()
 
 

@@ -6,6 +6,7 @@ import importlib
 import inspect
 import json
 import pickle
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -168,6 +169,16 @@ def test_other_files_come_from_the_disk_unless_an_imported_module_has_changed(
     (tmp_path / edited).write_text("# A comment.\n")
     files = build(module).modules
     assert (files["lab/templates/report.html"], files["space/dynamic.py"]) == expected
+
+
+@pytest.mark.slow
+def test_renamed_package_is_sent_without_the_files_that_git_ignores(load: Loader, tmp_path: Path) -> None:
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    (tmp_path / ".gitignore").write_text("*.html\n")
+    module = load()
+    (tmp_path / "src/lab").rename(tmp_path / "src/laboratory")
+    files = {name for name in build(module).modules if name.startswith("lab")}
+    assert files == {"lab/__init__.py", "lab/model.py", "lab/maths.py"}
 
 
 @pytest.mark.slow
