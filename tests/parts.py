@@ -83,6 +83,7 @@ PARTS = {
         "The workflow language and Snakemake",
         "unit/workflows unit/snakemake e2e/workflows",
     ),
+    "django": Part("The backend for Django's Tasks API, on the newest Python", "e2e/django"),
     "faults": Part("Crashes, failover and short chaos campaigns", "e2e/faults"),
     "installations": Part("Whole installations with several services and users", "e2e/installations", ("sandbox",)),
     "docs": Part(

@@ -16,6 +16,7 @@ from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
 
 import pytest
@@ -85,6 +86,10 @@ def _unless_installed(name: str, program: str, setup: str, url_variable: str = "
 def _unless_snakemake() -> str:
     is_installed = (_TESTS.parent / ".warrener/snakemake/bin/snakemake").exists()
     return "" if is_installed else "Snakemake is not installed. Run `scripts/setup snakemake`."
+
+
+def _unless_django() -> str:
+    return "" if find_spec("django") else "Django needs Python 3.12 or newer. Run `scripts/test --part django`."
 
 
 def _unless_root() -> str:
@@ -196,6 +201,7 @@ REQUIREMENTS = {
     ),
     "r": Requirement("needs R", Tier.ALL, skip_reason=_unless_installed("R", "Rscript", "r"), setup=("r",)),
     "snakemake": Requirement("needs Snakemake", Tier.STANDARD, skip_reason=_unless_snakemake, setup=("snakemake",)),
+    "django": Requirement("needs Django, and so Python 3.12 or newer", Tier.ALL, skip_reason=_unless_django),
     "browser": Requirement(
         "needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing, setup=("browser",)
     ),

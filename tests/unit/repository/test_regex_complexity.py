@@ -59,7 +59,8 @@ class PatternUse:
 def modules() -> Iterator[ModuleType]:
     for package in (warrener, warrener_services, warrener_plugins):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-            if not found.name.endswith("__main__"):
+            # The modules for Django need a project with settings.
+            if not found.name.endswith("__main__") and not found.name.startswith("warrener_plugins.django."):
                 yield importlib.import_module(found.name)
 
 
