@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import duckdb
+import httpx
 import numpy as np
+import psutil
 import pytest
+from bs4 import BeautifulSoup
 from matplotlib.cbook import get_sample_data
 from scipy.optimize import curve_fit
 
 from tests.support.examples import EXAMPLES, Command, Example, copy_example, read_commands
+from tests.support.waiting import wait_until_sync
 
 PNG_SIGNATURE = b"\x89PNG"
 
@@ -66,6 +73,75 @@ def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Pa
         assert example.terminal.run("run", "variants.yaml", "--force").returncode == 1
         gathers = {name for name in list_executed(example) if name.startswith(("somatic", "merge[P1"))}
         assert gathers == {"merge[P1N]", "somatic[P0]", "somatic[P2]"}
+
+
+# ── sequence-portal ─────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@contextmanager
+def open_portal(scratch: Path, options: str = "") -> Iterator[tuple[Example, httpx.Client]]:
+    with copy_example("sequence-portal", scratch) as example, example.serve("warrener up"):
+        example.terminal.environment["GUNICORN_CMD_ARGS"] = f"--bind 127.0.0.1:0 --no-control-socket {options}"
+        with example.serve("gunicorn") as output:
+            (url,) = re.findall(r"The portal is at (\S+)", output)
+            with httpx.Client(base_url=url, timeout=120, trust_env=False) as browser:
+                yield example, browser
+
+
+def wait_for_job(browser: httpx.Client, submission: httpx.Response) -> httpx.Response:
+    assert submission.status_code == 303
+    return wait_until_sync(lambda: browser.get(submission.headers["Location"]), lambda page: "refresh" not in page.text)
+
+
+def select_texts(page: httpx.Response, selector: str) -> list[str]:
+    return [element.get_text() for element in BeautifulSoup(page.text, "html.parser").select(selector)]
+
+
+@pytest.mark.parametrize("options", [pytest.param("", marks=pytest.mark.slow, id="plain"), "--preload"])
+def test_sequence_portal_reports_a_result_from_its_other_process(tmp_path: Path, options: str) -> None:
+    with open_portal(tmp_path, options) as (_, browser):
+        submission = browser.post("/jobs", data={"name": "x", "sequence": "ccATGGCCAAATAGg\nTTACCAGAACAT"})
+        first = psutil.Process(int(submission.headers["X-Process"]))
+        first.suspend()  # It cannot accept the next requests.
+        try:
+            wait_until_sync(lambda: first.status() == psutil.STATUS_STOPPED)
+            page = wait_for_job(browser, submission)
+        finally:
+            first.resume()
+        second = psutil.Process(int(page.headers["X-Process"]))
+        assert (second.pid != first.pid, second.ppid()) == (True, first.ppid())
+    assert select_texts(page, "td") == ["+", "3", "14", "MAK", "-", "16", "27", "MFW"]
+
+
+@pytest.mark.slow
+def test_sequence_portal_shows_errors_and_keeps_the_text_of_users_as_text(tmp_path: Path) -> None:
+    markup = "<script>{{ 7 * 7 }}</script>"
+    with open_portal(tmp_path) as (example, browser):
+        named, failed = (
+            wait_for_job(browser, browser.post("/jobs", data={"name": markup, "sequence": sequence}))
+            for sequence in ("ATGTAA", "AT<b>")
+        )
+        script = "import warrener; print(warrener.Client().submit_call('payroll.pay').id)"
+        other = subprocess.check_output(
+            [sys.executable, "-c", script], cwd=example.directory, env=example.terminal.environment, text=True
+        ).strip()
+        assert [browser.get(f"/jobs/{one}").status_code for one in ("0" * 16, "last", other)] == [404] * 3
+        assert select_texts(browser.get("/"), "button") == ["Search"]
+    assert select_texts(named, "h2, script") == [markup]
+    assert select_texts(failed, "[role=alert], b") == [
+        "Position 3 has '<', but a sequence may only have A, C, G and T."
+    ]
+
+
+@pytest.mark.slow
+def test_sequence_portal_reports_an_unreachable_server(tmp_path: Path) -> None:
+    example = Example("sequence-portal", tmp_path)
+    script = "import portal; print(portal.app.test_client().post('/jobs', data=dict(name='', sequence='')).status)"
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        env = example.terminal.environment | {"WARRENER_GATEWAY": f"http://127.0.0.1:{closed_port.getsockname()[1]}"}
+        output = subprocess.check_output([sys.executable, "-c", script], cwd=example.directory, env=env, text=True)
+    assert output == "503 SERVICE UNAVAILABLE\n"
 
 
 # ── the other examples ──────────────────────────────────────────────────────────────────────────────────────────
