@@ -56,6 +56,7 @@ class WarrenerBackend(BaseTaskBackend):
         Raises:
             InvalidTask: If the Task has invalid options, or if a worker could not import it.
             TypeError: If an argument is not JSON.
+            ValueError: If the arguments are too large.
             GatewayUnavailableError: If the gateway is unreachable.
         """
         self.validate_task(task)

@@ -16,6 +16,9 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from pydantic import BaseModel, ConfigDict
 
+MAX_ARGUMENT_BYTES = 400_000
+"""Every result has its arguments, which are read from the parameters of its run. Larger ones would not stay there."""
+
 
 class TaskMessage(BaseModel):
     """An enqueued Task without its arguments. Stored calls outlive an upgrade, so a new field needs a default."""
@@ -69,8 +72,14 @@ class TaskMessage(BaseModel):
 
 
 def encode_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-    """Return the arguments of a Task as JSON text, or raise `TypeError` or `ValueError` as Django's backends do."""
-    return json.dumps(normalize_json([args, kwargs]))
+    """Return the arguments of a Task as JSON text. Raise `TypeError` for other types, and `ValueError` if too large."""
+    text = json.dumps(normalize_json([args, kwargs]))
+    if (size_bytes := len(json.dumps(text))) > MAX_ARGUMENT_BYTES:
+        raise ValueError(
+            f"the arguments take {size_bytes:,} bytes in a message (maximum: {MAX_ARGUMENT_BYTES:,}), so the Task was "
+            "not enqueued; store the data in a row or a file, and pass its key"
+        )
+    return text
 
 
 def update_result(result: TaskResult, **fields: Any) -> None:

@@ -7,6 +7,7 @@ import os
 import socket
 import sys
 import traceback
+from functools import cache
 from typing import Any
 
 from django.db import close_old_connections, reset_queries
@@ -41,6 +42,7 @@ class DjangoTaskError(Exception):
         return TaskError(exception_class_path=path, traceback=text)
 
 
+@cache
 def create_queue_function(queue: str) -> TaskFunction[..., Any]:
     """Return the function that the worker of a queue offers.
 

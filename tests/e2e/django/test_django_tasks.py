@@ -91,11 +91,13 @@ def test_another_process_gets_the_result_by_its_id(site: Terminal) -> None:
     ]  # fmt: skip
 
 
-def test_large_arguments_and_values_are_kept(site: Terminal) -> None:
+def test_large_arguments_are_kept_up_to_their_limit(site: Terminal) -> None:
     assert run_script(site, """
-        result = backend.get_result(wait(tasks.echo.enqueue("x" * 50_000)).id)
-        show(result.args == ["x" * 50_000], result.return_value == [["x" * 50_000], {}])
-    """) == [True, True]  # fmt: skip
+        result = backend.get_result(wait(tasks.shorten.enqueue("x" * 399_986)).id)
+        with pytest.raises(ValueError, match="400,001 bytes"):
+            tasks.shorten.enqueue("x" * 399_987)
+        show(len(result.args[0]), len(result.return_value))
+    """) == [399_986, 50_000]  # fmt: skip
 
 
 def test_failure_has_its_class_and_traceback(site: Terminal) -> None:

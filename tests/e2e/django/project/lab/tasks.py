@@ -43,6 +43,11 @@ def echo(*args, **kwargs):
 
 
 @task
+def shorten(text):
+    return text[:50_000]
+
+
+@task
 def fail():
     raise SampleError("the tube is empty")
 
