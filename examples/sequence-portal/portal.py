@@ -32,8 +32,8 @@ def show_job(call_id):
         abort(HTTPStatus.NOT_FOUND)
     if client.get_status(call.id).workflow != "genes-find_orfs":  # The server may have calls of other programs.
         abort(HTTPStatus.NOT_FOUND)
-    if (state := call.state()) in ("waiting", "running"):
-        return render_template("job.html", state=state)
+    if (state := call.state()) not in ("succeeded", "failed", "cancelled"):
+        return render_template("job.html", state=state, is_pending=True)
     try:
         return render_template("job.html", state=state, result=call.result())
     except TaskFailedError as failure:
