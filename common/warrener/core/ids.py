@@ -4,7 +4,7 @@ A run ID has 16 lowercase characters of Crockford's base 32 (https://www.crockfo
 
     k7f2q d1zpmjh0g 0b
     |     |         the run's shard (10 bits)
-    |     milliseconds since 1970 (42 bits), then 3 random bits
+    |     eighths of a millisecond since 1970 (45 bits)
     25 random bits
 
 The random part comes first, so that a short prefix names a run even if many runs were created together. IDs therefore
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import NamedTuple, NewType
 
@@ -42,7 +42,11 @@ LAST_RUN_NAME = "last"
 RANDOM_PREFIX_LENGTH = 5
 """The number of random characters at the start of a run ID."""
 
+RUN_ID_RESOLUTION = timedelta(microseconds=125)
+"""Runs whose IDs were made this far apart sort in that order."""
+
 MAX_SHARDS = 1024
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _DIGIT_VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}
 _DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
@@ -98,8 +102,7 @@ NO_ATTEMPT = AttemptRef(RunId("0" * 16), 0, 1)
 
 def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
     """Generate an ID for a new run in the given shard."""
-    prefix, suffix = divmod(rng.getrandbits(28), 8)
-    number = (prefix << 42 | int(now.timestamp() * 1000)) << 3 | suffix
+    number = rng.getrandbits(25) << 45 | (now - _EPOCH) // RUN_ID_RESOLUTION
     return RunId(_encode_base32(number << 10 | shard))
 
 

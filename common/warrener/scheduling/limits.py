@@ -7,9 +7,11 @@ it. Schedulers therefore never need to coordinate on individual tasks.
 
 from __future__ import annotations
 
+import hashlib
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
@@ -27,6 +29,7 @@ QUOTA_PREFIX = "quota:"
 """The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
 PROJECT_PREFIX = "project:"
 """The prefix of the limits that only one project may use, which are named `project:PROJECT:NAME`."""
+_OWN_RATE_PATTERN = re.compile(f"{PROJECT_PREFIX}[^:]+:rate:")
 _MAX_PROBLEMS = 10
 _TOKEN_DRAW_INTERVAL_S = 0.2
 T = TypeVar("T")
@@ -68,6 +71,7 @@ class StartRateLimit(NamedTuple):
         return min(self.burst, tokens + max(0.0, elapsed_s) * self.starts / self.per_s)
 
 
+@lru_cache(maxsize=256)
 def parse_rate(text: str, burst: int | None = None) -> StartRateLimit:
     """Parse a rate such as `100/1m`. The default burst is the number of starts per second, rounded up.
 
@@ -127,6 +131,19 @@ def get_limit_project(name: str) -> str | None:
     return project if separator and name.startswith(PROJECT_PREFIX) else None
 
 
+def name_own_rate_limit(project: str, subject: str) -> str:
+    """Return the limit for the `rate_limit` of a function or a task. An administrator can set it to another rate."""
+    name = f"{PROJECT_PREFIX}{project}:rate:{subject}"
+    if LIMIT_NAME_PATTERN.fullmatch(name):
+        return name
+    return f"{PROJECT_PREFIX}{project}:rate:{hashlib.sha256(subject.encode()).hexdigest()[:12]}"
+
+
+def is_own_rate_limit(name: str) -> bool:
+    """Return whether a name is a result of `name_own_rate_limit`."""
+    return _OWN_RATE_PATTERN.match(name) is not None
+
+
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:
     """Return the entry that applies to a limit name, or None if there is none.
 
@@ -143,7 +160,9 @@ def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:
 def get_limit_maximum(name: str, maximums: Mapping[str, int]) -> int | None:
     """Return the maximum of a limit, or None if the limit is not defined."""
     maximum = find_limit_entry(name, maximums)
-    return MAX_LIMIT_VALUE if maximum is None and name.startswith(QUOTA_PREFIX) else maximum
+    return (
+        MAX_LIMIT_VALUE if maximum is None and (name.startswith(QUOTA_PREFIX) or is_own_rate_limit(name)) else maximum
+    )
 
 
 def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> list[str]:

@@ -142,6 +142,8 @@ class TaskPolicy(BaseModel):
     delay_s: Seconds | None = None
     """How long the task waits after it could otherwise start."""
     approve: ApprovalPolicy | None = None
+    rate_limit: str = ""
+    """The task's own rate, as `parse_rate` takes it."""
     task_class: str = ""
     queue_order: QueueOrder = "path"
     """How the task's class orders tasks that have the same priority and deadline."""

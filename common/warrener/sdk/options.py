@@ -114,6 +114,8 @@ class TaskOptions(TypedDict, total=False):
     """When the result is due, counted from the start of the run."""
     limits: str | Sequence[str] | Mapping[str, int] | None
     """Concurrency limits that all runs share, by name, or with the number of units of each."""
+    rate_limit: str | None
+    """How often the task may start, such as `"100/1m"`, in all runs of the project. An administrator can change it."""
     max_parallel: int | None
     """The maximum number of items of a `map` that run at the same time."""
     target: str | None
@@ -154,7 +156,7 @@ WORKER_OPTIONS = ("worker", "isolate", "once")
 """The options that apply only to the functions of a long-running worker."""
 COMMON_OPTIONS = (
     "name", "needs", "retries", "on_lost", "timeout", "priority", "task_class", "deadline", "limits", "max_parallel",
-    "awaits", "produces", "private_arguments",
+    "rate_limit", "awaits", "produces", "private_arguments",
 )  # fmt: skip
 """Those that also apply to jobs. The rest apply only to jobs, also `cache`: a worker may have older code."""
 

@@ -188,7 +188,7 @@ class FieldBuilder:
             cache["key"] = escape(self._format(cache["key"]))
         units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
         return drop_empty({
-            **{name: to_json(get(name)) for name in ("timeout", "priority", "deadline", "task_class")},
+            **{name: to_json(get(name)) for name in ("timeout", "priority", "deadline", "task_class", "rate_limit")},
             "retries": to_json(_name_exception_classes(get("retries"))),
             "on_lost": get("on_lost"),
             "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},

@@ -13,6 +13,7 @@ from warrener.api.runs import SubmitResponse
 from warrener.broker.base import MAX_PRIORITY
 from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, OverloadedError
+from warrener.core.ids import RUN_ID_RESOLUTION
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import WorkflowDefinitionRow
 from warrener.events.workflow_links import validate_run_windows
@@ -251,13 +252,18 @@ async def validate_submission(
     shards = gateway.get_shard_count()
     files = await gateway.get_admin_files()
     caller = BUILT_IN_ADMIN if has_stored_owner else current_access.get().caller
-    run_check = partial(parse_submission, body, now, shards, project, files, caller=caller, new_params=new_params)
+    first_call_at = gateway.submission_writer.get_next_call_time(now)
+    run_check = partial(
+        parse_submission, body, now, shards, project, files,
+        caller=caller, new_params=new_params, first_call_at=first_call_at,
+    )  # fmt: skip
     submission = None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
     submission = submission or await _validate_in_subprocess(run_check)
+    gateway.submission_writer.next_call_at = first_call_at + len(submission.rows) * RUN_ID_RESOLUTION
     for named_project in sorted({row.project for row in submission.rows}):
         add_audit_project(named_project)
         current_access.get().check(named_project)

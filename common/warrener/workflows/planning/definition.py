@@ -259,6 +259,11 @@ class WorkflowDefinition:
         values = resolve_params(self.params, params, directory=uploaded or self.directory)
         return values | get_project_paths(self.params, values, uploaded) if uploaded else values
 
+    @property
+    def is_single_call(self) -> bool:
+        """Whether its only task is the call of a worker's function, as in a run of `Client.call`."""
+        return len(self.task_templates) == 1 and self.task_templates[0].kind is TaskKind.CALL
+
     def plan(
         self,
         params: Mapping[str, Json],

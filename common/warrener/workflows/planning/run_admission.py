@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from warrener.core.cpu_limit import MAX_STEP_S, CpuClock, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
+from warrener.core.ids import DEFAULT_PROJECT, RUN_ID_RESOLUTION, RunIdempotencyKey, choose_shard, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.users import OWNER_SEPARATOR, Role
@@ -51,9 +51,18 @@ def defer_if_slow(clock: CpuClock, limit_s: float = MAX_STEP_S) -> Iterator[None
 class SubmissionPlanner:
     """Creates and plans the runs of one submission."""
 
-    def __init__(self, definition: WorkflowDefinition, sequence_start: int = 0) -> None:
-        """Create a planner. `sequence_start` is the number of runs already accepted with the same timestamp."""
+    def __init__(
+        self, definition: WorkflowDefinition, sequence_start: int = 0, first_call_at: datetime | None = None
+    ) -> None:
+        """Create a planner.
+
+        Args:
+            definition: The workflow.
+            sequence_start: The number of runs already accepted with the same timestamp.
+            first_call_at: The earliest time for the ID of a single call, so that it follows those accepted before.
+        """
         self._definition = definition
+        self._first_call_at = first_call_at
         self._sequence = itertools.count(sequence_start)
 
     def create_run(
@@ -78,9 +87,15 @@ class SubmissionPlanner:
             key = self._definition.get_concurrency_key(request.params, run_context)
             # Distinct timestamps make runs with the same key start in submission order.
             now += timedelta(microseconds=next(self._sequence))
+        id_time = now
+        if (
+            key is None and self._definition.is_single_call
+        ):  # Ready tasks of the same age start in the order of the IDs.
+            id_time = max(now, self._first_call_at or now) + next(self._sequence) * RUN_ID_RESOLUTION
         return build_run_row(
-            owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key, shard=shard
-        )
+            owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key, shard=shard,
+            id_time=id_time,
+        )  # fmt: skip
 
     def read_params(self, params: Mapping[str, Json], new_names: Collection[str] | None = None) -> dict[str, Json]:
         """Return the parameters of a submission with their types, or raise `InvalidWorkflowError`.
@@ -109,6 +124,7 @@ def build_run_row(
     project: str = DEFAULT_PROJECT,
     key: str | None = None,
     shard: int | None = None,
+    id_time: datetime | None = None,
 ) -> RunRow:
     """Build the database row for a new run whose tasks have not been created yet. `key` is its concurrency key.
 
@@ -124,7 +140,7 @@ def build_run_row(
     notify = get_notify_spec(definition.definition)
     notify_on = () if notify is None else notify.on
     return RunRow(
-        id=new_run_id(now, shard, rng),
+        id=new_run_id(id_time or now, shard, rng),
         shard=shard,
         owner=owner,
         key=request.key,

@@ -32,6 +32,7 @@ from warrener.scheduling.limits import (
     MAX_LIMITS_PER_TASK,
     QUOTA_PREFIX,
     LimitUse,
+    parse_rate,
 )
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
@@ -103,6 +104,11 @@ def _validate_limit_name(name: str) -> str:
     if name.startswith(QUOTA_PREFIX):
         raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
     return name
+
+
+def _validate_rate(text: str) -> str:
+    parse_rate(text)
+    return text
 
 
 class LimitUseSpec(ShortFormModel):
@@ -260,6 +266,8 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """The tasks that must succeed first. Those that write its inputs or that it refers to are added automatically."""
     site: SiteName = ""
     """The site where the task runs, if it differs from the run's site."""
+    rate_limit: Annotated[str, AfterValidator(_validate_rate)] | None = None
+    """How often the task may start, such as `100/1m`, in all runs of the project. An administrator can override it."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
     """Which dependencies must be met: all, at least one with none failed, any one, or all with any outcome."""
     when: WhenCondition = True

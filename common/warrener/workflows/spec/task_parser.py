@@ -569,6 +569,7 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         continue_exit=_get_continue_exit_code(spec),
         delay_s=_to_seconds(task.delay),
         approve=None if task.approve is None else task.approve.to_policy(),
+        rate_limit=task.rate_limit or "",
         task_class=task.task_class,
         group=task.group,
         requires=tuple(dict.fromkeys(task.requires)),

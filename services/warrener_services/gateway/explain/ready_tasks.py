@@ -25,6 +25,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.scheduling_keys import compute_scheduling_key_digest
 from warrener.messages.control import PeerWorkerReservationNotice, QueueWait
 from warrener.scheduling.drivers import DRIVER_MEMORY_SHARE
+from warrener.scheduling.limits import is_own_rate_limit
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -135,9 +136,10 @@ def _describe_limit(explainer: WaitExplainer, task: TaskRow, wait: QueueWait) ->
     return Explanation(summary, text, references=[ReferenceView(type="limit", name=name)])
 
 
-def _describe_rate_limit(explainer: WaitExplainer, _: TaskRow, wait: QueueWait) -> Explanation:
+def _describe_rate_limit(explainer: WaitExplainer, task: TaskRow, wait: QueueWait) -> Explanation:
     view = explainer.limits.get(wait.name)
-    rate = f" to {view.rate}" if view is not None and view.rate else ""
+    own = f" to {task.policy.rate_limit}, which is its rate_limit" if is_own_rate_limit(wait.name) else ""
+    rate = f" to {view.rate}" if view is not None and view.rate else own
     return Explanation(
         "Held back by a rate limit",
         f"its limit {wait.name} restricts task starts{rate}",

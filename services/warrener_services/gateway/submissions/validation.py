@@ -95,11 +95,12 @@ SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequ
 
 def parse_submission(
     body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller,
-    new_params: Collection[str] | None = None,
+    new_params: Collection[str] | None = None, first_call_at: datetime | None = None,
 ) -> ValidatedSubmission:  # fmt: skip
     """Parse and validate a submission. `project` is the default project for its runs.
 
-    `new_params` names the parameters that have not been accepted before, unless those are all.
+    `new_params` names the parameters that have not been accepted before, unless those are all. For `first_call_at`, see
+    `SubmissionPlanner`.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -111,7 +112,7 @@ def parse_submission(
     submitted_by = None if caller.is_built_in or owner == caller.user else caller.user
     definition = _parse_definition(submission.workflow)
     run_requests = _list_run_requests(submission)
-    planner = SubmissionPlanner(definition)
+    planner = SubmissionPlanner(definition, first_call_at=first_call_at)
     rows: list[RunRow] = []
     annotations: list[RunTagOrNoteRow] = []
     problems: list[str] = []

@@ -29,6 +29,7 @@ from warrener_services.gateway.submissions.validation import ValidatedSubmission
 _MAX_BATCH_RUNS = 1_000
 """The maximum number of runs in a transaction that several submissions share."""
 _FAILURE_WINDOW_S = 15.0
+_MAX_ID_LEAD = timedelta(seconds=10)
 _MAX_COMMIT_TRIES = 3
 """How often a rejected insert is attempted. Another gateway may have inserted the same key concurrently."""
 
@@ -49,6 +50,12 @@ class SubmissionWriter:
         self._failed_at_s = float("-inf")
         self._waiting: list[_PendingSubmission] = []
         self._has_pending = asyncio.Event()
+        self.next_call_at: datetime | None = None
+        """The time after that in the last ID of a call. It is in the future just after a large submission."""
+
+    def get_next_call_time(self, now: datetime) -> datetime:
+        """Return the time for the ID of the next call. It follows a clock that has been set back."""
+        return self.next_call_at if self.next_call_at and now < self.next_call_at < now + _MAX_ID_LEAD else now
 
     async def add(self, submission: ValidatedSubmission) -> SubmitResponse:
         """Queue a submission, and return once it is committed. Either all of its runs are committed, or none."""

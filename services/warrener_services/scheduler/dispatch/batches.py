@@ -248,7 +248,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields += _serialize_chain(tick, row) + _serialize_call_signature(row)
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
-    if claim and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
+    if "code" in body if row.kind == TaskKind.CALL else claim and row.kind in (TaskKind.JOB, TaskKind.STAGE):
         own_fields += _serialize_upload_address(tick, row, body)
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
         causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]

@@ -47,6 +47,7 @@ from warrener_services.scheduler.lifecycle.environments import rebuild_missing_e
 from warrener_services.scheduler.lifecycle.files import handle_missing_files
 from warrener_services.scheduler.lifecycle.maps import save_page
 from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, preload_entries, record_reported_inputs
+from warrener_services.scheduler.lifecycle.sites import note_stored_values
 from warrener_services.scheduler.lifecycle.waits import defer_if_requested, succeed_task
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
@@ -146,6 +147,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         apply_turn(tick, row, report)
         return
     _keep_exception(tick, row, report)
+    note_stored_values(tick, row, report, WorkerName(reporter))
     if report.outcome is AttemptOutcome.SUCCEEDED:
         output = _serialize_output(report.output)
         size_bytes = 0 if output is None else len(output.encode())
@@ -206,7 +208,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Mark a task as succeeded, unless it defers, or has read one page of a map's items."""
-    if report.files is not None and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
+    if report.files is not None and row.kind in (TaskKind.JOB, TaskKind.STAGE, TaskKind.CALL):
         tick.set_files(row, report.files.text)
     record_reported_inputs(tick, row, report)
     if row.role is TaskRole.READER:

@@ -7,6 +7,7 @@ start as soon as it is in the database. After an interruption, only the missing 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -31,13 +32,14 @@ from warrener.scheduling.critical_paths import (
     compute_upward_ranks,
     iter_reverse_topological,
 )
+from warrener.scheduling.limits import LimitUse, name_own_rate_limit
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import TaskPolicy, parse_policy
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.plan import RunPlan, TaskPlan, add_limits
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.scheduling_policy import (
     DEFAULT_POLICY,
@@ -208,7 +210,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
         shard=run.shard,
         name=task.name,
         kind=task.kind.value,
-        scheduling_key=task.scheduling_key,
+        scheduling_key=_add_own_rate_limit(run, task) if task.policy.rate_limit else task.scheduling_key,
         workflow=run.workflow,
         spec=StoredSpec(task.spec_json),
         templated=task.is_unresolved,
@@ -226,6 +228,15 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
         owner=run.owner,
         flags=flags,
     )
+
+
+def _add_own_rate_limit(run: RunRow, task: TaskPlan) -> SchedulingKey:
+    """Return a task's scheduling key with the limit that it shares with the other calls of its function or name."""
+    # A workflow function names its calls `fit`, `fit-2` and `fit[0]`.
+    name = re.sub(r"(-\d+)?(\[.*)?$", "", task.name) if task.policy.is_dynamic else task.name
+    subject = task.spec.get("template", task.spec).get("function") if task.kind is TaskKind.CALL else None
+    limit = name_own_rate_limit(run.project, subject or f"{run.workflow}.{name}")
+    return add_limits(task.scheduling_key, [LimitUse(limit, 1)])
 
 
 def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemChunkRow]:
@@ -249,6 +260,8 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
     for _, upstream, _, _ in needs:
         fanout[upstream] += 1
     paths_s = tick.state.history.get_critical_paths(tick.tx, plan)
+    if len(plan.tasks) == 1 and plan.tasks[0].kind is TaskKind.CALL:  # A longer call must not overtake an earlier one.
+        paths_s = [DEFAULT_DURATION_S]
     rows = [build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now) for task in plan.tasks]
     tick.changes.maps.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
     tick.expand(run, rows, needs)

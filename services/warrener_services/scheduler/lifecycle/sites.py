@@ -16,14 +16,16 @@ from collections.abc import Collection
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
+from warrener.core.ids import WorkerName
 from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import SITE_BOUND_KINDS
+from warrener.core.task_kinds import SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import FILE_REQUEST_ROLES, IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
+from warrener.messages.reports import AttemptReport
 from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
@@ -182,6 +184,14 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
         location = eligible[0] if eligible and location not in eligible else location
     run.location = location
     tick.state.runs.pin(run.id, run.project, location)
+
+
+def note_stored_values(tick: Tick, row: TaskRow, report: AttemptReport, reporter: WorkerName) -> None:
+    """Record at which site the only task of a run, which is a call, has stored a large result or exception."""
+    worker = tick.state.fleet.get(reporter) if report.files is not None and row.kind == TaskKind.CALL else None
+    if worker is not None and (run := tick.runs.get_for_update(row.run)) and run.tasks == 1 and run.location is None:
+        run.location = SiteLocation(worker.site)
+        tick.state.runs.pin(run.id, run.project, run.location)
 
 
 def pin_like_run(tick: Tick, row: TaskRow, earlier: RunRow) -> bool:

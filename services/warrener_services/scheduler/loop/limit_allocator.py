@@ -35,7 +35,7 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage
-from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, find_limit_entry, get_limit_maximum
+from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, get_limit_maximum
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
 from warrener_services.scheduler.state.polling import IDLE_POLL_INTERVAL
@@ -142,7 +142,7 @@ def draw_tokens(tx: Transaction, limits: SchedulerLimitShares, now: datetime) ->
     buckets = list[TokenBucketRow]()
     drawn = dict[str, DrawnRateTokens]()
     for name, tasks in wanted.items():
-        if (rate := find_limit_entry(name, limits.rates)) is not None:
+        if (rate := limits.find_rate(name)) is not None:
             _, tokens, at, _ = stored.get(name) or TokenBucketRow(name, rate.burst, now, now)
             tokens = rate.refill(
                 tokens + (unspent[name].remaining if name in unspent else 0), (now - at).total_seconds()

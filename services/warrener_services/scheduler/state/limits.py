@@ -23,6 +23,8 @@ from warrener.scheduling.limits import (
     StartRateLimit,
     find_limit_entry,
     get_limit_maximum,
+    is_own_rate_limit,
+    parse_rate,
 )
 from warrener.scheduling.placement.resources import ONE_SLOT
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -78,6 +80,8 @@ class SchedulerLimitShares:
     """The configured maximum of each limit, including wildcard limits, less the units that users hold manually.
     """
     rates: Mapping[str, StartRateLimit | None] = field(default_factory=dict)
+    own_rates: dict[str, StartRateLimit] = field(default_factory=dict)
+    """The `rate_limit` of the task that has last waited for each such limit."""
     polled_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
     """How much of each limit this scheduler's attempts may use."""
@@ -342,7 +346,14 @@ class SchedulerLimitShares:
         return wanted
 
     def _list_rate_limits(self, row: TaskRow) -> list[str]:
-        return [use.name for use in row.limits if find_limit_entry(use.name, self.rates)] if self.rates else []
+        if row.policy.rate_limit:
+            own = (use.name for use in row.limits if is_own_rate_limit(use.name))
+            self.own_rates.update(dict.fromkeys(own, parse_rate(row.policy.rate_limit)))
+        return [use.name for use in row.limits if self.find_rate(use.name)] if self.rates or self.own_rates else []
+
+    def find_rate(self, name: str) -> StartRateLimit | None:
+        """Return the rate of a limit. That of an administrator goes before a task's own."""
+        return find_limit_entry(name, self.rates) or self.own_rates.get(name)
 
     def _add_usage(self, name: str, units: int) -> None:
         self.used[name] += units
