@@ -47,6 +47,14 @@ class WorkerTaskView(ResponseModel):
     since: UtcDatetime | None = Field(default=None, description="When the task started, or else was dispatched.")
 
 
+class WorkerRestartView(ResponseModel):
+    """What a worker of functions has answered to a restart."""
+
+    worker: LongString
+    functions: Int64 = Field(default=0, description="How many functions it now has.")
+    error: LongString = Field(default="", description="Why it keeps its earlier code, if it does.")
+
+
 class WorkerView(ResponseModel):
     """A worker as of the latest heartbeat that a scheduler has recorded."""
 

@@ -20,10 +20,8 @@ from warrener.client.endpoints.admin import AdminApi, UserApi
 from warrener.client.endpoints.calls import AsyncCall, CallApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
-from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.endpoints.schedules import ScheduleApi
-from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.function_calls import FunctionCallManager
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.remote_function import WorkerFunction, prepare_call, prepare_map, split_options
@@ -108,9 +106,7 @@ async def _read_in_thread(parts: Iterator[bytes]) -> AsyncIterator[bytes]:
         yield part
 
 
-class AsyncClient(
-    CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
-):
+class AsyncClient(CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, ScheduleApi, UserApi, ObjectApi):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.
@@ -147,11 +143,7 @@ class AsyncClient(
         super().__init__(AsyncGatewayConnection(address, overload_timeout_s, on_busy))
         self._batcher = RunSubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
-            self._connection.send,
-            self._batcher,
-            owner=self._run_owner,
-            overload_timeout_s=overload_timeout_s,
-            is_local=lambda: self._connection.is_local,
+            self, self._connection.send, self._batcher, owner=self._run_owner, overload_timeout_s=overload_timeout_s
         )
 
     async def __aenter__(self) -> Self:
@@ -180,7 +172,7 @@ class AsyncClient(
             function: A task that has the option `worker`, or its name as `app.function`.
             *args: Its positional arguments.
             **kwargs: Its keyword arguments, and the options `once` and `task` of `submit_call`, unless the task has a
-                parameter of that name. A call by name takes only keywords, with JSON values.
+                parameter of that name. The values of a call by name must be JSON.
 
         Returns:
             A future for the function's return value. If the function fails, the future raises `TaskFailedError` with

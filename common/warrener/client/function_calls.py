@@ -8,6 +8,7 @@ restart of the gateway, and its idempotency key prevents a duplicate run.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections import deque
 from collections.abc import (
@@ -21,15 +22,17 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
 from warrener.api.runs import MAX_BULK_RUNS, RunResult, SubmittedRun
 from warrener.client import requests, responses
+from warrener.client.endpoints.calls import CallApi, read_call_value
 from warrener.client.remote_function import PreparedCall
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError, UnavailableError
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
 
 _MAX_POLLS = 4
@@ -75,18 +78,16 @@ class FunctionCallManager:
 
     def __init__(
         self,
+        client: CallApi[Any, Any],
         send: Callable[[HttpRequest], Awaitable[Json]],
         batcher: RunSubmissionBatcher,
         *,
         owner: str | None,
         overload_timeout_s: float,
-        is_local: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down.
-
-        `is_local` returns whether the server is the user's own, whose pickles may be loaded.
-        """
-        self._is_local = is_local
+        """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""
+        self._client = client
+        self._has_warned = False
         self._send = send
         self._batcher = batcher
         self._owner = owner
@@ -135,7 +136,7 @@ class FunctionCallManager:
             run = await self._submit(call)
             on_stored(run.id)
             result = await self._wait_for_result(run.id)
-            return await call.function.read_value(result, self._send, is_own=self._is_local())
+            return await read_call_value(self._client, call.function, result)
         finally:
             self._active_calls.discard(task)
 
@@ -185,6 +186,8 @@ class FunctionCallManager:
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
+                if call.upload is not None:
+                    await self._client.upload(call.upload)
                 run = await self._batcher.submit_text(call.function.definition, self._owner, call.run, self._cancel)
             except UnavailableError:
                 if self._has_connected:
@@ -233,6 +236,8 @@ class FunctionCallManager:
         try:
             request = requests.build_results_request(runs, wait_s)
             results = responses.parse_view(list[RunResult], await self._send(request))
+            if not results and wait_s == requests.LONG_POLL_S:
+                await self._warn_if_stuck(runs[0])
         except UnavailableError:
             await asyncio.sleep(_RETRY_DELAY_S)
             results = []
@@ -244,6 +249,14 @@ class FunctionCallManager:
             for future in self._get_pending_futures([result.run]).values():
                 future.set_result(result)
         self._unpolled.update(dict.fromkeys(self._get_pending_futures(runs)))
+
+    async def _warn_if_stuck(self, run: str) -> None:
+        """Say once why the program waits, if no worker can take a call. Its future would never tell."""
+        if not self._has_warned and self._get_pending_futures([run]):
+            with suppress(WarrenerError):
+                if (reason := (await self._client.explain_run(run)).wait_reason) is not None and reason.is_stuck:
+                    self._has_warned = True
+                    logging.getLogger("warrener").warning("call %s has not started. %s", run, reason.explanation)
 
     def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
         """Return the futures of those runs that a caller is still waiting for."""

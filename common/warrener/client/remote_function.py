@@ -3,39 +3,49 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Any, NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.api.runs import RunResult
 from warrener.client import requests
-from warrener.client.requests import HttpRequest
-from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, WarrenerError
+from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError
 from warrener.core.ids import sanitize_name
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.exceptions import decode_exception
-from warrener.sdk.serialization import UNLIMITED, Decoder, Encoder
+from warrener.sdk.encoding import POSITIONAL_ARGUMENT
+from warrener.sdk.serialization import Encoder
 from warrener.sdk.signatures import bind_arguments, read_signature
-from warrener.sdk.storage import ConstantStore, ValueStore
+from warrener.sdk.storage import ConstantStore
 from warrener.sdk.task_fields import FieldBuilder
+
+if TYPE_CHECKING:
+    from warrener.packaging.uploads import Upload
 
 WorkerFunction = str | TaskFunction[..., Any]
 """A task that has the option `worker`, or its name as `app.function`."""
 Arguments = Mapping[str, Any]
 """The keyword arguments of a call."""
-_NO_VALUES = ValueStore(VALUES_DIR)
 _ARGUMENTS_TEMPLATE = "{{ params.args }}"
+_MAX_INLINE_BYTES = 400 * 1024
+"""The size of the arguments above which the largest are uploaded. A worker then needs the gateway's address."""
 
 
 class PreparedCall(NamedTuple):
-    """A call that later changes to its arguments do not affect. `run` is its run's request, as JSON text."""
+    """A call that later changes to its arguments do not affect.
+
+    Attributes:
+        function: Its function.
+        run: The request for its run, as JSON text.
+        upload: Its large arguments, which must be uploaded first.
+    """
 
     function: RemoteFunction
     run: str
+    upload: Upload | None = None
 
 
 def prepare_call(
@@ -45,20 +55,54 @@ def prepare_call(
     """Check and encode a call. `Client.submit_call` describes the arguments and the errors."""
     if isinstance(args, (str, bytes, Mapping)):
         raise TypeError(f"args must be a list of positional arguments, not a {type(args).__name__}")
-    remote = RemoteFunction.create(function, once=once, task=task)
-    if not isinstance(function, str):
-        return remote.prepare(bind_arguments(function.function, args, kwargs)[0], key)
-    if args:
-        raise TypeError(f"a call by name takes only keyword arguments; name them, or pass the task {function} itself")
-    return remote.prepare(kwargs, key)
+    _check_function(function)
+    if isinstance(function, str):
+        given = values = {**kwargs, POSITIONAL_ARGUMENT: [*args]} if args else kwargs
+    else:
+        given, values = bind_arguments(function.function, (*function.bound_arguments, *args), kwargs)
+    options = {name: value for name, value in (task or {}).items() if value is not None}
+    fields = json.dumps(options, default=timedelta.total_seconds) if options else "{}"
+    remote = _find_shared_function(function, once, fields) or RemoteFunction.create(function, values, once, fields)
+    return remote.prepare(given, key)
 
 
 def prepare_map(function: WorkerFunction, keywords: Arguments) -> tuple[Iterator[PreparedCall], int]:
-    """Return the calls for the keywords of `Client.map`, and how many may be in flight."""
+    """Return the calls for the keywords of `Client.map`, and how many may be in flight. The shortest iterable ends it.
+
+    Raises:
+        TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
+    """
+    _check_function(function)
     iterables, options = split_options(function, keywords, "in_flight", "once", "task")
+    name = function if isinstance(function, str) else function.__name__
+    max_parallel = None if isinstance(function, str) else function.settings.get("max_parallel")
     in_flight = options.pop("in_flight", requests.DEFAULT_IN_FLIGHT)
-    remote = RemoteFunction.create(function, **options)
-    return map(remote.prepare, remote.zip_arguments(iterables, in_flight)), in_flight
+    if not iterables or in_flight < 1:
+        raise TypeError(f"map of {name} needs at least one iterable argument, and in_flight must be at least 1")
+    for parameter, values in iterables.items():
+        if isinstance(values, (str, bytes, Mapping)) or not isinstance(values, Iterable):
+            raise TypeError(
+                f"{parameter} of {name} must be a list or another iterable with a value for each call, not a"
+                f" {type(values).__name__}; itertools.repeat(…) gives all calls the same value"
+            )
+    items = (dict(zip(iterables, values, strict=True)) for values in zip(*iterables.values(), strict=False))
+    return (prepare_call(function, (), item, **options) for item in items), min(in_flight, max_parallel or in_flight)
+
+
+def _check_function(function: WorkerFunction) -> None:
+    if not (isinstance(function, str) or getattr(function, "settings", {}).get("worker")):
+        raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")
+    if not isinstance(function, str) and function.settings.get("needs"):
+        raise TypeError(f"needs= takes the futures of a workflow; wait for the other call before {function.__name__}")
+
+
+@lru_cache(maxsize=256)
+def _find_shared_function(function: WorkerFunction, once: bool, fields: str) -> RemoteFunction | None:  # noqa: FBT001
+    """Return the workflow for all calls of a function, or None if its options have placeholders for arguments."""
+    try:
+        return RemoteFunction.create(function, {}, once, fields)
+    except ValueError:
+        return None
 
 
 def split_options(function: WorkerFunction, keywords: Arguments, *names: str) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -72,95 +116,78 @@ def split_options(function: WorkerFunction, keywords: Arguments, *names: str) ->
 
 @dataclass(frozen=True, slots=True)
 class RemoteFunction:
-    """A function on a user's own worker, wrapped in a single-task workflow with the parameter `args`."""
+    """A function on a user's own worker, wrapped in a single-task workflow with the parameter `args`.
+
+    Attributes:
+        name: Its name as `app.function`.
+        task: The name of the workflow's task.
+        definition: The workflow as JSON text.
+        is_by_name: Whether it takes and returns only JSON, and not Python values.
+    """
 
     name: str
+    task: str
     definition: str
-    is_encoded: bool = False
-    """Whether it takes and returns Python values, and not only JSON."""
+    is_by_name: bool
 
     @classmethod
-    def create(
-        cls, function: WorkerFunction, *, once: bool = False, task: Mapping[str, Any] | None = None
-    ) -> RemoteFunction:
-        """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
+    def create(cls, function: WorkerFunction, values: Arguments, once: bool, other_fields: str) -> RemoteFunction:  # noqa: FBT001
+        """Build the workflow for a function, or raise `ValueError`.
+
+        Args:
+            function: The function.
+            values: The arguments that the placeholders in its options name.
+            once: See `Client.submit_call`.
+            other_fields: Additional task fields as JSON text, such as `retries` and `timeout`.
+        """
         if isinstance(function, str):
-            fields: dict[str, Any] = {"call": {"function": function}}
-        elif getattr(function, "settings", {}).get("worker"):
-            fields = FieldBuilder(function.settings, {}, id).build_call_fields(function.__name__)
+            fields: dict[str, Any] = {"call": {"function": function, "has_json_result": True}}
+            task = None
         else:
-            raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")
+            fields = FieldBuilder(function.settings, values, id).build_call_fields(function.__name__)
+            task = function.settings.get("name")
         name = fields["call"]["function"]
-        call = fields["call"] | {"args": _ARGUMENTS_TEMPLATE}
-        call |= {"once": True} if once else {}
-        text = json.dumps(
-            {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
-        )
+        task = task or name.rpartition(".")[2].strip("_") or "call"
+        call = fields["call"] | {"args": _ARGUMENTS_TEMPLATE} | ({"once": True} if once else {})
         workflow = {
             "workflow": sanitize_name(name, "call"),
             "params": {"args": {"type": "object"}},
-            "tasks": {_name_task(name): {**fields, "call": call, **json.loads(text)}},
+            "tasks": {task: {**fields, "call": call, **json.loads(other_fields)}},
         }
-        return cls(name, requests.serialize_definition(workflow), is_encoded="is_encoded" in call)
+        return cls(name, task, requests.serialize_definition(workflow), isinstance(function, str))
 
     @classmethod
     def find(cls, definition: Mapping[str, Json]) -> RemoteFunction | None:
         """Return the function of a workflow that `create` has built, or None for any other workflow."""
         match [*definition.get("tasks", {}).items()]:
-            case [(task, {"call": {"function": str(name), "args": args} as call})]:
-                if (task, args) == (_name_task(name), _ARGUMENTS_TEMPLATE):
-                    return cls(name, json.dumps(definition), is_encoded=bool(call.get("is_encoded")))
+            case [(task, {"call": {"function": str(name), "args": args} as call})] if args == _ARGUMENTS_TEMPLATE:
+                is_by_name = call.get("has_json_result") or not call.get("is_encoded")
+                return cls(name, task, json.dumps(definition), is_by_name)
         return None
-
-    @property
-    def task(self) -> str:
-        """The name of the task of its runs."""
-        return _name_task(self.name)
 
     def prepare(self, args: Arguments, key: str | None = None) -> PreparedCall:
         """Encode a call, or raise `SerializationError` or `InvalidWorkflowError`."""
-        if self.is_encoded:
-            encode = Encoder(ConstantStore()).encode
-            args = {name: encode(value, UNLIMITED, name=f"the argument {name}") for name, value in args.items()}
-        return PreparedCall(self, requests.serialize_run(requests.build_run_request({"args": dict(args)}, key=key)))
+        if self.is_by_name:
+            run = _serialize_run(args, key)
+            if len(run) <= _MAX_INLINE_BYTES:
+                return PreparedCall(self, run)
+            args = json.loads(run)["params"]["args"]
+        store = ConstantStore()
+        encoder = Encoder(store, secret_key=None)
+        # The encoder's limit is approximate, and halved for bytes.
+        nodes = {
+            name: encoder.encode(value, 2 * _MAX_INLINE_BYTES, name=f"the argument {name}")
+            for name, value in args.items()
+        }
+        nodes = _shrink(nodes, encoder)
+        if not (store.files or self.is_by_name):
+            return PreparedCall(self, _serialize_run(nodes, key))
+        from warrener.packaging.uploads import Upload
 
-    def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
-        """Return an iterator over the arguments of each call in a `map`. It stops with the shortest iterable.
-
-        Raises:
-            TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
-        """
-        if not arguments or in_flight < 1:
-            raise TypeError(
-                f"map of {self.name} needs at least one iterable argument, and in_flight must be at least 1"
-            )
-        for name, values in arguments.items():
-            if isinstance(values, (str, bytes, Mapping)) or not isinstance(values, Iterable):
-                raise TypeError(
-                    f"{name} of {self.name} must be a list or another iterable with a value for each call, not a"
-                    f" {type(values).__name__}; itertools.repeat(…) gives all calls the same value"
-                )
-        return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
-
-    async def read_value(
-        self, result: RunResult, send: Callable[[HttpRequest], Awaitable[Json]], *, is_own: bool
-    ) -> Any:
-        """Return what a call has returned. `is_own` says whether the server's pickles may be loaded.
-
-        It raises the errors of `get_output`. If the function has raised an exception, that is their cause.
-        """
-        if not self.is_encoded:
-            return self.get_output(result)
-        decode = Decoder(_NO_VALUES, may_import=False, trusts_all=is_own).decode
-        try:
-            return decode(self.get_output(result))
-        except TaskFailedError as failure:
-            try:
-                task = await send(HttpRequest("GET", requests.build_path("runs", result.run, "tasks", self.task)))
-            except WarrenerError:  # The caller must learn of the failure in any case.
-                task = {}
-            encoded = task.get("exception")
-            raise failure from (decode_exception(encoded, self.name, decode) if isinstance(encoded, dict) else None)
+        upload = Upload.from_contents(store.files)
+        workflow = json.loads(self.definition) | {"code": upload.code}
+        workflow["tasks"][self.task]["call"] |= {"is_encoded": True, "code": upload.digest}
+        return PreparedCall(replace(self, definition=dump_json(workflow)), _serialize_run(nodes, key), upload)
 
     def get_output(self, result: RunResult) -> Json:
         """Return the function's return value from the result of its run.
@@ -190,5 +217,15 @@ class RemoteFunction:
         raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
 
 
-def _name_task(function: str) -> str:
-    return function.rpartition(".")[2].strip("_") or "call"
+def _serialize_run(args: Arguments, key: str | None) -> str:
+    return requests.serialize_run(requests.build_run_request({"args": dict(args)}, key=key))
+
+
+def _shrink(nodes: dict[str, Json], encoder: Encoder) -> dict[str, Json]:
+    """Return encoded arguments that fit into a message. The largest ones are stored, as are those that are too deep."""
+    free_bytes = _MAX_INLINE_BYTES
+    kept = {}
+    for name in sorted(nodes, key=lambda name: len(dump_json(nodes[name]))):
+        kept[name] = encoder.shrink(nodes[name], free_bytes)
+        free_bytes -= len(dump_json(kept[name]))
+    return {name: kept[name] for name in nodes}

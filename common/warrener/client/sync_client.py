@@ -33,10 +33,8 @@ from warrener.client.endpoints.admin import AdminApi, UserApi
 from warrener.client.endpoints.calls import AsyncCall, CallApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
-from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.endpoints.schedules import ScheduleApi
-from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.core.errors import ClientClosedError, WarrenerError
@@ -120,14 +118,14 @@ class Call(BlockingWrapper[AsyncCall]):
         return f"Call({self.id!r})"
 
     state = blocking(AsyncCall.state)
+    wait_reason = blocking(AsyncCall.wait_reason)
     result = blocking(AsyncCall.result)
+    exception = blocking(AsyncCall.exception)
     logs = blocking(AsyncCall.logs)
     cancel = blocking(AsyncCall.cancel)
 
 
-class _CombinedClientApi(
-    CallApi[Run, Call], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
-):
+class _CombinedClientApi(CallApi[Run, Call], AdminApi, DatasetAndEventApi, ScheduleApi, UserApi, ObjectApi):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> Run:
@@ -264,6 +262,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     # Objects that are addressed as KIND/NAME
     get = blocking(_CombinedClientApi.get)
     list_workers = blocking(_CombinedClientApi.list_workers)
+    restart_workers = blocking(_CombinedClientApi.restart_workers)
     request = blocking(_CombinedClientApi.request)
     apply = blocking(_CombinedClientApi.apply)
     delete = blocking(_CombinedClientApi.delete)
@@ -328,7 +327,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
             function: A task that has the option `worker`, or its name as `app.function`.
             *args: Its positional arguments.
             **kwargs: Its keyword arguments, and the options `once` and `task` of `submit_call`, unless the task has a
-                parameter of that name. A call by name takes only keywords, with JSON values.
+                parameter of that name. The values of a call by name must be JSON.
 
         Returns:
             A `concurrent.futures.Future` for the function's return value, whose `id` is for `get_call`. If the function

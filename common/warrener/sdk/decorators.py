@@ -77,6 +77,11 @@ class DecoratedFunction(Generic[P, R_co]):
         self.settings = settings
         self.is_async = _is_async(function)
 
+    @property
+    def bound_arguments(self) -> tuple[Any, ...]:
+        """What every call gets as its first arguments: the object of a method, or nothing."""
+        return self._instance
+
     def __get__(self, instance: object, owner: object = None) -> Any:
         """Bind a method to its object, of which each call gets a copy."""
         return self if instance is None or self._instance else _bind(self, (instance,))
@@ -161,6 +166,20 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         result: R_co = self.function(*request.args, **kwargs) if runner is None else self._call(runner, request)
         return result
 
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Future[R_co]:
+        """Start a call, and return its future without waiting. Outside a workflow, the call is made at once.
+
+        Raises:
+            TypeError: Outside a workflow, if the task has a `worker`, because the call could be meant for that.
+        """
+        if self.settings.get("worker") and find_runner() is None:
+            name = self.__name__
+            raise _build_error(
+                f"{name}.submit is for workflows; write {name}.delay(…) to send the call to its worker, or {name}(…) "
+                "to make it in this process"
+            )
+        return super().submit(*args, **kwargs)
+
     def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Store a call for the task's `worker`, and return its `Call`, as `Client().submit_call` does.
 
@@ -169,7 +188,7 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         """
         if find_runner() is not None:
             raise TypeError(f"a workflow cannot use delay; write {self.__name__}.submit(…)")
-        return load_launcher("client")().submit_call(self, (*self._instance, *args), kwargs)
+        return load_launcher("client")().submit_call(self, args, kwargs)
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
         """Return the same task with other options, as in `load.options(retries=5)(rows)`.

@@ -42,6 +42,8 @@ CHANGED_ARGUMENTS = "changed"
 """The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
 CODE_ARGUMENT = "__code__"
 """See `warrener.sdk.fingerprints`."""
+POSITIONAL_ARGUMENT = "*"
+"""The argument of a call by name that has its positional arguments, which only the worker can name."""
 HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, CODE_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})

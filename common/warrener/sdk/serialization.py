@@ -96,7 +96,7 @@ class Encoder:
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
         pickle_key: Signs the pickles.
-        secret_key: Encrypts the pickles that hold a secret.
+        secret_key: Encrypts the pickles that hold a secret. None refuses them, because they would be stored plainly.
         reduce: See `warrener.sdk.pickling.dump`.
 
     Attributes:
@@ -111,7 +111,7 @@ class Encoder:
         capture_path: Callable[[Any], dict[str, Any] | None] = lambda _: None,
         for_definition: bool = False,
         pickle_key: str = "",
-        secret_key: str = "",
+        secret_key: str | None = "",
         reduce: Callable[[Any], Any] = lambda _: NotImplemented,
     ) -> None:
         self.named_classes: set[type] = set()
@@ -336,6 +336,10 @@ class Encoder:
                 "create connections and locks in the task that uses them"
             ) from None
         details = {"class": re.sub(r"[^\w.]", "", name)}
+        if has_secret and self._secret_key is None:
+            raise _UnsupportedError(
+                "is a secret, which only a workflow stores encrypted; let the worker read it from its own environment"
+            )
         if has_secret and self._secret_key:
             if self._for_definition:
                 signed = pickling.sign(self._pickle_key, data) + data

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from warrener.api.runs import SubmitResponse, SubmittedRun
+from warrener.api.runs import RunResult, SubmitResponse, SubmittedRun
 from warrener.client.endpoints.runs import AsyncRun, RunApi, RunHandle, compute_deadline
 from warrener.client.requests import build_raw_submission
-from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.errors import ConflictError, NotFoundError, TaskFailedError
 from warrener.core.ids import is_run_id
+from warrener.sdk.encoding import get_tag
 
 if TYPE_CHECKING:  # Most commands make no call.
     from warrener.client.remote_function import PreparedCall, RemoteFunction, WorkerFunction
@@ -38,7 +40,7 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
             args: Its positional arguments.
-            kwargs: Its keyword arguments. A call by name takes only these, with JSON values.
+            kwargs: Its keyword arguments. The values of a call by name must be JSON.
             key: An idempotency key. Making the same call with it again returns the first one.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
             task: Additional task fields, such as `retries` and `timeout`.
@@ -78,6 +80,8 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
 
     async def _store_call(self, call: PreparedCall) -> SubmittedRun:
         """Submit a call in a request of its own."""
+        if call.upload is not None:
+            await self.upload(call.upload)
         request = build_raw_submission(call.function.definition, self._run_owner, [call.run])
         return (await self._send(SubmitResponse, request)).runs[0]
 
@@ -93,7 +97,7 @@ class AsyncCall:
         new: Whether this submission has stored the call. It is false if its key had been used before.
     """
 
-    def __init__(self, client: RunApi[Any], run: SubmittedRun, function: RemoteFunction) -> None:
+    def __init__(self, client: CallApi[Any, Any], run: SubmittedRun, function: RemoteFunction) -> None:
         self._client = client
         self._connection = client._connection  # noqa: SLF001 - this module is part of the client
         self._run = AsyncRun(client, self._connection, run)
@@ -105,11 +109,24 @@ class AsyncCall:
         return f"AsyncCall({self.id!r})"
 
     async def state(self) -> str:
-        """Return `waiting`, `running`, `succeeded`, `failed` or `cancelled`."""
+        """Return `waiting`, `running`, `succeeded`, `failed` or `cancelled`.
+
+        A waiting call that no running worker could take, perhaps because of a wrong name, is `no_worker` instead.
+        """
         detail = await self._run.status()
         if detail.is_finished:
             return detail.state if detail.state in ("succeeded", "cancelled") else "failed"
-        return "running" if any(task.state == "running" for task in detail.tasks) else "waiting"
+        if any(task.state == "running" for task in detail.tasks):
+            return "running"
+        reason = (
+            (await self._run.explain()).wait_reason if any(task.state == "ready" for task in detail.tasks) else None
+        )
+        return "no_worker" if reason is not None and reason.is_stuck else "waiting"
+
+    async def wait_reason(self) -> str:
+        """Return what the call is waiting for, as `warrener why` says it, or an empty string."""
+        reason = (await self._run.explain()).wait_reason
+        return "" if reason is None else reason.explanation
 
     async def result(self, timeout: timedelta | float | None = None) -> Any:  # noqa: ASYNC109
         """Wait until the call has ended, and return the function's value.
@@ -118,14 +135,25 @@ class AsyncCall:
             timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
 
         Raises:
-            TaskFailedError: If the call has failed or was cancelled. Unless it was made by name, the `__cause__` is the
-                function's exception.
+            TaskFailedError: If the call has failed or was cancelled. Its `__cause__` is the function's exception.
             TimeoutError: If the call has not ended in time. It is not cancelled.
         """
         result = await self._run._wait_for_result(compute_deadline(timeout), outputs=True)  # noqa: SLF001
         if result is None:
-            raise TimeoutError(f"timed out while call {self.id} has not ended; the call was not cancelled")
-        return await self._function.read_value(result, self._connection.send, is_own=self._connection.is_local)
+            message = f"timed out while call {self.id} has not ended; the call was not cancelled."
+            raise TimeoutError(f"{message} {await self.wait_reason()}".strip())
+        return await read_call_value(self._client, self._function, result)
+
+    async def exception(self, timeout: timedelta | float | None = None) -> BaseException | None:  # noqa: ASYNC109
+        """Wait like `result`, and return the function's exception, or None if the call has succeeded.
+
+        For a call that has failed without one, as after a timeout or a cancellation, return its `TaskFailedError`.
+        """
+        try:
+            await self.result(timeout)
+        except TaskFailedError as failure:
+            return failure.__cause__ or failure
+        return None
 
     async def logs(self, *, stream: Literal["stdout", "stderr"] | None = None) -> str:
         """Return what the latest attempt has printed so far, by default to both streams."""
@@ -138,3 +166,23 @@ class AsyncCall:
         except ConflictError:
             return False
         return True
+
+
+async def read_call_value(client: RunApi[Any], function: RemoteFunction, result: RunResult) -> Any:
+    """Return what a call has returned, or raise the errors of `get_output`, with the function's exception as the cause.
+
+    Raises:
+        SerializationError: If the value cannot be decoded, for example because its file has been cleaned up.
+    """
+    try:
+        output = function.get_output(result)
+    except TaskFailedError as failure:
+        from warrener.client.endpoints.return_values import read_task_exception
+
+        raise failure from await read_task_exception(client, result.run, function.task, function.name)
+    if not isinstance(output, (list, dict)) or (function.is_by_name and get_tag(output) != "stored"):
+        return output
+    from warrener.client.endpoints.return_values import decode_value
+
+    value = await decode_value(client, result.run, output)
+    return json.loads(value) if function.is_by_name else value

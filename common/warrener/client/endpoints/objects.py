@@ -40,6 +40,17 @@ class ObjectApi(ClientApiBase):
         """List the workers that have sent a heartbeat within the last hour, optionally with their `tasks`."""
         return [*await self.get("workers", tasks=tasks)]
 
+    async def restart_workers(self, name: str) -> list[api.admin.WorkerRestartView]:
+        """Let a worker of functions, or all workers of an app, load their modules again. No call is lost.
+
+        Raises:
+            NotFoundError: If no such worker is running.
+        """
+        from warrener.api.admin import WorkerRestartView
+
+        request = HttpRequest("POST", build_path("workers", name, "restart"), body={}, timeout_s=LARGE_TIMEOUT_S)
+        return await self._send(list[WorkerRestartView], request)
+
     async def apply(
         self, file: Mapping[str, Json], *, project: str | None = None, prune: bool = False, dry_run: bool = False
     ) -> api.admin.ApplyResponse:

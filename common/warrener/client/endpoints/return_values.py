@@ -63,14 +63,14 @@ async def read_run_result(client: RunReader, run: str) -> Any:
     detail = await client.get_status(run, max_tasks=1)
     if detail.state != RunState.SUCCEEDED:
         raise ConflictError(f"run {run} has no result, because its state is {detail.state}")
-    return await _decode(client, detail.id, await client.get_output(detail.id, DRIVER_TASK))
+    return await decode_value(client, detail.id, await client.get_output(detail.id, DRIVER_TASK))
 
 
 async def read_call_result(client: RunReader, run: str, task: str) -> tuple[Any, BaseException | None]:
     """Return the value and the exception of a function job that has ended. See `read_run_result` for the rules."""
     detail = await client.get_task(run, task)
     if detail.state is TaskState.SUCCEEDED:
-        return await _decode(client, run, detail.output), None
+        return await decode_value(client, run, detail.output), None
     value = await _decode_exception_value(client, run, detail)
     return None, build_exception(detail.model_dump(), "", lambda _: value)
 
@@ -80,25 +80,31 @@ async def read_run_exception(client: RunReader, run: str) -> BaseException | Non
 
     The rules of `read_run_result` apply to its class and to each attribute. What may not be loaded is left out.
     """
+    return await read_task_exception(client, run, DRIVER_TASK, "the workflow function")
+
+
+async def read_task_exception(client: RunReader, run: str, name: str, origin: str) -> BaseException | None:
+    """Do what `read_run_exception` does for any task. The note with the traceback calls that `origin`."""
     try:
-        task = await client.get_task(run, DRIVER_TASK)
+        task = await client.get_task(run, name)
     except (NotFoundError, UnavailableError):  # The caller must learn of the run's failure in any case.
         return None
     if not isinstance(task.exception, dict):
         return None
     value = await _decode_exception_value(client, run, task)
-    return decode_exception(task.exception, "the workflow function", lambda _: value)
+    return decode_exception(task.exception, origin, lambda _: value)
 
 
 async def _decode_exception_value(client: RunReader, run: str, task: TaskDetailView) -> Any:
     """Return the decoded `value` of a task's exception, or None if there is none, or if it is gone."""
     node = task.exception.get(VALUE) if isinstance(task.exception, dict) else None
     with suppress(SerializationError, ConflictError):
-        return await _decode(client, run, node, exception_of=task.name)
+        return await decode_value(client, run, node, exception_of=task.name)
     return None
 
 
-async def _decode(client: RunReader, run: str, node: Json, exception_of: str | None = None) -> Any:
+async def decode_value(client: RunReader, run: str, node: Json, exception_of: str | None = None) -> Any:
+    """Return the Python value of a task's output, or of a part of its exception. See `read_run_result`."""
     if has_pickle(node):  # It may hold a secret.
         from warrener.client.caller_key import get_caller_key
 
