@@ -22,8 +22,8 @@ from benchmarks.soak import soak
 from benchmarks.submission import SubmitMode, submit
 from benchmarks.suite import BENCHMARKS
 from tests.support.servers.process import install_cleanup_signal_handlers
+from warrener.core.concurrency import get_loop_factory
 from warrener.runtime.logs import configure_logs
-from warrener.runtime.service import get_loop_factory
 
 SITE = "site"
 DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "in_flight": 10_000, "submit": 3_000, SITE: 10_000}

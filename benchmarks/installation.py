@@ -29,7 +29,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.store import open_store
 from warrener.messages.signing import read_submit_key
 from warrener.messages.submissions import RunSubmission
-from warrener_services.cli.launch.app_loader import load_apps
+from warrener.worker.functions.worker import load_apps
 
 SLOTS = 100
 

@@ -16,8 +16,8 @@ from benchmarks.queues.results import SystemResult, format_table, from_json, to_
 from benchmarks.queues.rounds import RunLimits, measure_systems
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import install_cleanup_signal_handlers
+from warrener.core.concurrency import get_loop_factory
 from warrener.runtime.logs import configure_logs
-from warrener.runtime.service import get_loop_factory
 
 _HELP = """\
 Measure Warrener and other systems in turns on one private RabbitMQ node, with the same durability: durable queues,

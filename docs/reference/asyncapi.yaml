@@ -144,6 +144,8 @@ channels:
     messages:
       full-log:
         $ref: '#/components/messages/full-log'
+      restart:
+        $ref: '#/components/messages/restart'
       run-file:
         $ref: '#/components/messages/run-file'
       sensor-results:
@@ -202,11 +204,13 @@ channels:
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9, _ and -, after `<pool>.` unless the pool is `default`
   gateway-requests:
-    description: A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.
+    description: A gateway asks one worker for a job's full log or a run's file, about files for a dry run, or to restart.
     address: worker.{worker}
     messages:
       full-log-request:
         $ref: '#/components/messages/full-log-request'
+      restart-request:
+        $ref: '#/components/messages/restart-request'
       run-file-request:
         $ref: '#/components/messages/run-file-request'
     bindings:
@@ -488,6 +492,7 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/worker-responses/messages/full-log'
+    - $ref: '#/channels/worker-responses/messages/restart'
     - $ref: '#/channels/worker-responses/messages/run-file'
     - $ref: '#/channels/worker-responses/messages/sensor-results'
   send-worker-inbox:
@@ -507,6 +512,7 @@ operations:
     summary: 'Sent by: gateway'
     messages:
     - $ref: '#/channels/gateway-requests/messages/full-log-request'
+    - $ref: '#/channels/gateway-requests/messages/restart-request'
     - $ref: '#/channels/gateway-requests/messages/run-file-request'
   send-attribute-requests:
     action: send

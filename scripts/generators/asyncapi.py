@@ -25,6 +25,7 @@ from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, S
 from warrener.messages.events import AlertMessage, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, QueueRequest, QueuesDeclared
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
+from warrener.messages.restarts import RestartRequest, RestartResponse
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
@@ -104,7 +105,7 @@ _ROUTES = (
         "reply.{token}",
         messages_topology.get_reply_queue("{who}", "{token}", "{pool}"),
         "worker",
-        (FullLogPage, RunFileResponse, SensorCheckResponse),
+        (FullLogPage, RestartResponse, RunFileResponse, SensorCheckResponse),
         "A worker's response to a request in its inbox.",
     ),
     _Route(
@@ -122,8 +123,8 @@ _ROUTES = (
         "worker.{worker}",
         _INBOX,
         "gateway",
-        (FullLogRequest, RunFileRequest),
-        "A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.",
+        (FullLogRequest, RestartRequest, RunFileRequest),
+        "A gateway asks one worker for a job's full log or a run's file, about files for a dry run, or to restart.",
     ),
     _Route(
         "attribute-requests",

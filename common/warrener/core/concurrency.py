@@ -79,3 +79,13 @@ async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterabl
     finally:
         await cancel_and_wait(*tasks)
     return [results[index] for index in range(len(results))]
+
+
+def get_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Return uvloop's event loop factory if uvloop is installed, or `None` for asyncio's default loop."""
+    try:
+        import uvloop
+    except ImportError:
+        return None
+    factory: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
+    return factory

@@ -33,13 +33,14 @@ from warrener.packaging.function_packages import FunctionPackage, list_notebook_
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
 from warrener.sdk.caller_state import Baseline, Caller, ImportValues
-from warrener.sdk.code_references import NOTEBOOK, is_user_module, reduce_code
+from warrener.sdk.code_references import NOTEBOOK, reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import FUNCTION_ARGUMENT, TAG, VALUE, VARIABLES_ARGUMENT
 from warrener.sdk.executor_calls import ExecutorCall, restore_proxy
 from warrener.sdk.job import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.storage import ConstantStore, build_reference
+from warrener.sdk.user_modules import is_user_module
 from warrener.sdk.variables import is_code, list_related_modules
 
 _UPLOAD_TTL_S = 600.0

@@ -31,6 +31,7 @@ from warrener.core.pools import DEFAULT_POOL, get_worker_pool, parse_pool_user
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
+from warrener.messages.restarts import RestartRequest
 from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
@@ -118,7 +119,7 @@ async def request_reply(
     broker: Broker,
     requester: str,
     worker: str,
-    request: FullLogRequest | RunFileRequest | SensorCheckRequest,
+    request: FullLogRequest | RestartRequest | RunFileRequest | SensorCheckRequest,
     reply_type: type[B],
     *,
     pools: PoolDirectory,

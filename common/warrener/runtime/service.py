@@ -22,6 +22,7 @@ from typing import Any
 import structlog
 
 from warrener.config.settings import Settings
+from warrener.core.concurrency import get_loop_factory
 from warrener.core.errors import InvalidRequestError, WarrenerError, flatten_exceptions
 from warrener.core.gc_tuning import end_service_imports, set_gc_thresholds
 from warrener.core.utf8_mode import restart_in_utf8_mode
@@ -82,16 +83,6 @@ def run_until_stopped(
         return _report_error(name, error)
     with asyncio.Runner(loop_factory=get_loop_factory()) as runner:
         return runner.run(_supervise(main, name, stop_timeout))
-
-
-def get_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's event loop factory if uvloop is installed, or `None` for asyncio's default loop."""
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    factory: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
-    return factory
 
 
 async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, stop_timeout: timedelta) -> int:

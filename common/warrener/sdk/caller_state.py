@@ -35,12 +35,13 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from warrener.sdk import members, task_logging, variables
-from warrener.sdk.code_references import NOTEBOOK, is_user_module
+from warrener.sdk.code_references import NOTEBOOK
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import PLAIN_DIGEST, STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.random_streams import apply_seeds, read_seeds
 from warrener.sdk.state_encryption import encrypt
+from warrener.sdk.user_modules import is_user_module
 from warrener.sdk.variables import MISSING, Digest, ReadFinder, Variable
 
 IMPORTS_DIR = "imports"

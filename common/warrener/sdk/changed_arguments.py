@@ -80,7 +80,7 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     """Return the parts of a collection by their positions, or those of the user's own object by their names."""
     if isinstance(value, (list, tuple, dict)):
         return dict(enumerate(value.values() if isinstance(value, dict) else value))
-    from warrener.sdk.code_references import is_user_module
+    from warrener.sdk.user_modules import is_user_module
 
     kind = type(value)
     is_record = kind.__name__ in ("SimpleNamespace", "Namespace") or is_user_module(sys.modules.get(kind.__module__))

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from contextlib import suppress
-from functools import lru_cache
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -14,23 +12,10 @@ from warrener.sdk import members
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.signatures import read_annotations
+from warrener.sdk.user_modules import is_user_module
 
 NOTEBOOK = "__main__"
 """The name of a module that no job can import."""
-
-
-def is_user_module(module: Any) -> bool:
-    """Return whether a module is a notebook, or belongs neither to Python, nor to Warrener, nor to a library."""
-    if not issubclass(type(module), ModuleType):
-        return False
-    return module.__name__ == "__main__" or _is_user_file(module.__name__, vars(module).get("__file__") or "")
-
-
-@lru_cache(maxsize=None)  # noqa: UP033 - each module is asked about very often
-def _is_user_file(module: str, path: str) -> bool:
-    is_installed = "/site-packages/" in path or "/dist-packages/" in path
-    is_own = module.partition(".")[0] in ("warrener", "warrener_services", "warrener_plugins", "cloudpickle")
-    return path.endswith(".py") and not (is_installed or is_own or path.startswith(f"{os.path.dirname(os.__file__)}/"))
 
 
 def unwrap(code: Any) -> Any:

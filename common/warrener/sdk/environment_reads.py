@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from types import CodeType, FunctionType
 from typing import Any
 
-from warrener.sdk.code_references import is_user_module
+from warrener.sdk.user_modules import is_user_module
 
 _READERS = frozenset({"environ", "environb", "getenv", "getenvb"})
 _VOLATILE = re.compile(r"WARRENER_.*|TRACEPARENT|GIT_CEILING_DIRECTORIES|TMPDIR|PWD|OLDPWD|SHLVL|_")

@@ -15,7 +15,9 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from types import FunctionType, MemberDescriptorType
-from typing import Any
+from typing import Any, get_args
+
+from warrener.sdk.user_modules import is_user_module
 
 DELETED = "<warrener: deleted>"
 """Assigning this text removes a member."""
@@ -156,10 +158,6 @@ def _set_class_member(cls: Any, key: str, value: Any) -> None:
 
 def _set_model_default(model: Any, name: str, value: Any) -> None:
     """Assign the default of a pydantic model. Each of the user's models is rebuilt, because it may contain that one."""
-    from typing import get_args
-
-    from warrener.sdk.code_references import is_user_module
-
     field = model.model_fields[name]
     setattr(field, "default_factory" if field.default_factory else "default", value)
     models = [sys.modules["pydantic"].BaseModel]

@@ -20,7 +20,7 @@ from types import BuiltinMethodType, CodeType, FrameType, FunctionType, Generato
 from typing import Any, NamedTuple, NoReturn
 
 from warrener.sdk.changed_arguments import MAX_CHANGES, list_parts
-from warrener.sdk.code_references import is_user_module
+from warrener.sdk.user_modules import is_user_module
 
 _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-import sys
-from types import ModuleType
 
-_WORKER_MODULES = ("warrener.worker.functions.progress", "warrener.sdk.worker_process")
-"""These handle the progress of `call` tasks. They are looked up and not imported, because only workers load them."""
+from warrener.sdk.task_run import find_served_call
+
 _LINE_PATTERN = re.compile(r"(?:([01]\.\d{4})(?: |$))?(.*)", re.DOTALL)
 
 
@@ -23,9 +21,9 @@ def progress(fraction: float | None = None, message: str = "") -> None:
     """
     if fraction is not None:
         fraction = round(min(1.0, max(0.0, float(fraction))), 4)
-    if any(worker.report_call_progress(fraction, str(message)) for worker in _list_worker_modules()):
-        return
-    if path := os.environ.get("WARRENER_PROGRESS"):
+    if (call := find_served_call()) is not None:
+        call.report_progress(fraction, str(message))
+    elif path := os.environ.get("WARRENER_PROGRESS"):
         line = format_progress_line(fraction, " ".join(str(message)[:1_000].split()))
         with open(path, "a", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - pathlib is slow to import
             file.write(f"{line}\n")
@@ -37,14 +35,10 @@ def last_progress() -> tuple[float | None, str] | None:
     Returns:
         The `fraction` and the `message` that were passed to `progress`, or `None` if there are none.
     """
-    lines = (worker.get_previous_call_progress() for worker in _list_worker_modules())
-    line = next((line for line in lines if line is not None), os.environ.get("WARRENER_LAST_PROGRESS", ""))
+    call = find_served_call()
+    line = os.environ.get("WARRENER_LAST_PROGRESS", "") if call is None else call.request["last_progress"]
     found = _LINE_PATTERN.fullmatch(line) if line else None
     return None if found is None else (None if found[1] is None else float(found[1]), found[2])
-
-
-def _list_worker_modules() -> list[ModuleType]:
-    return [sys.modules[name] for name in _WORKER_MODULES if name in sys.modules]
 
 
 def format_progress_line(fraction: float | None, message: str) -> str:

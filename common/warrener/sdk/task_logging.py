@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from warrener.sdk.code_references import is_user_module
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.user_modules import is_user_module
 
 _ROOT = ""
 _STREAMS = ("stdout", "stderr")

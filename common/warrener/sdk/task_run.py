@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from warrener.sdk.call_server import ServedCall
 
 process_run = ""
 """The run of this process's tasks, if they all have the same one."""
 
 
+def find_served_call() -> ServedCall | None:
+    """Return the call of a long-running worker that is running in this context, if there is one."""
+    server = sys.modules.get("warrener.sdk.call_server")  # Only the processes of such workers import it.
+    call: ServedCall | None = server and server.find_call()  # type: ignore[assignment]
+    return call
+
+
 def find_task_run() -> str:
     """Return the ID of the run, or nothing outside a task."""
-    worker = sys.modules.get("warrener.worker.functions.log_capture")  # Only the workers that users run have this.
-    assignment = worker.current_assignment.get() if worker else None
-    return process_run if assignment is None else str(assignment.dispatch.run)
+    call = find_served_call()
+    return process_run if call is None else str(call.request["run"])

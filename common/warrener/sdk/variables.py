@@ -18,10 +18,11 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from warrener.sdk import members, pickling
-from warrener.sdk.code_references import NOTEBOOK, find_import_name, is_user_module, reduce_code, unwrap
+from warrener.sdk.code_references import NOTEBOOK, find_import_name, reduce_code, unwrap
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
+from warrener.sdk.user_modules import is_user_module
 
 _MAX_PART_DEPTH = 4
 _SCALARS = (type(None), bool, int, float, complex, str, bytes)

@@ -1,4 +1,4 @@
-"""Handles control messages: heartbeat, log and file requests, sensor checks and duplicate-name notices."""
+"""Handles control messages: heartbeat, log, file and restart requests, sensor checks and name conflicts."""
 
 from __future__ import annotations
 
@@ -9,10 +9,18 @@ from collections.abc import Callable
 import structlog
 
 from warrener.broker.base import BrokerDelivery
-from warrener.core.errors import FailureCause, ForgedMessageError, InvalidMessageError, TaskFailedError, describe_error
+from warrener.core.errors import (
+    FailureCause,
+    ForgedMessageError,
+    InvalidMessageError,
+    InvalidSettingsError,
+    TaskFailedError,
+    describe_error,
+)
 from warrener.messages.dispatches import DuplicateWorkerNotice
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest
+from warrener.messages.restarts import RestartRequest, RestartResponse
 from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import (
     SENSOR_CHECK_TIMEOUT_S,
@@ -23,7 +31,7 @@ from warrener.messages.sensors import (
 )
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import decode_deliveries
-from warrener.worker.executor import LogRetainingExecutor, SensorExecutor, TaskExecutor
+from warrener.worker.executor import LogRetainingExecutor, RestartableExecutor, SensorExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.protocol.heartbeats import HeartbeatSender
 
@@ -31,6 +39,7 @@ MAX_CONCURRENT_LOG_REQUESTS = 4
 """The maximum number of requests for full logs that are handled concurrently."""
 _MAX_CONCURRENT_FILE_REQUESTS = 64
 _MAX_CONCURRENT_SENSOR_CHECKS = 64
+_MAX_ERROR_LENGTH = 1_000
 
 log = structlog.get_logger("warrener.worker")
 
@@ -68,6 +77,10 @@ class ControlMessageHandler:
             self._schedule_file_reply(delivery)
         elif delivery.kind == SensorCheckRequest.KIND:
             self._schedule_sensor_checks(delivery)
+        elif delivery.kind == RestartRequest.KIND:
+            for restart in decode_deliveries([delivery], RestartRequest):
+                if restart.worker == self._instance.identity.name:
+                    self._instance.spawn(self._restart(restart))
         elif delivery.kind == DuplicateWorkerNotice.KIND:
             self._on_duplicate_name(delivery)
         elif delivery.kind == HeartbeatRequest.KIND:
@@ -80,6 +93,18 @@ class ControlMessageHandler:
             self._heartbeat_request_callback()
         elif self._instance.identity.name in request.describe:
             self._heartbeats.trigger_with_attributes()
+
+    async def _restart(self, request: RestartRequest) -> None:
+        response = RestartResponse(error="it serves no module of its own; only the workers of --app can restart")
+        try:
+            if isinstance(self._executor, RestartableExecutor):
+                response = RestartResponse(functions=len(await self._executor.restart()))
+        except InvalidSettingsError as error:
+            response = RestartResponse(error=str(error)[:_MAX_ERROR_LENGTH])
+        try:
+            await self._instance.publisher.send_control(f"reply.{request.token}", response)
+        except Exception:
+            log.exception("cannot report the result of a restart")
 
     def _on_duplicate_name(self, delivery: BrokerDelivery) -> None:
         """Shut down if a scheduler reports a second worker with this name, because their replies would get mixed up."""

@@ -146,6 +146,14 @@ class AssignedAttempt:
         if self.request_heartbeat is not None and message != (before.message if before else ""):
             self.request_heartbeat()
 
+    async def get_state_keys(self) -> list[str]:
+        """Return the dispatch's keys for `warrener.sdk.state_encryption`."""
+        if not (self.dispatch.secrets and self.secrets_key):
+            return []
+        from warrener.messages.state_keys import decrypt_keys
+
+        return decrypt_keys(await self.secrets_key.get(), self.dispatch.project, self.dispatch.secrets)
+
     def parse_spec(self, model: type[S]) -> S:
         """Validate the task spec in the dispatch, whose templates are already rendered, against a model.
 
@@ -208,6 +216,19 @@ class DriverKeepingExecutor(Protocol):
 
     def drop_driver(self, turn: AttemptRef) -> None:
         """End the waiting process of a function, unless it has had a later turn than this one."""
+        ...
+
+
+@runtime_checkable
+class RestartableExecutor(Protocol):
+    """An executor that can load a new version of the user's code."""
+
+    async def restart(self) -> list[str]:
+        """Make further calls with the code as it is now, and return the names of its functions.
+
+        Raises:
+            InvalidSettingsError: If that code cannot be loaded. The earlier version then stays.
+        """
         ...
 
 

@@ -33,7 +33,7 @@ _MAX_FRAMES = 200
 _MAX_NESTED_ERRORS = 10
 BASE_REPORT_BYTES = 400
 _USAGE_BYTES = 1_200
-_WORKER_PACKAGE_DIR = str(Path(__file__).parent)
+_OWN_DIRS = (str(Path(__file__).parent), str(Path(__file__).parents[1] / "sdk"))
 _HOST_FAULT_ERRNOS = frozenset(
     {
         errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO, errno.ENOMEM, errno.EMFILE, errno.ENFILE,
@@ -212,7 +212,7 @@ def _iter_causes(error: BaseException) -> Iterator[BaseException]:
 def _format_user_frames(error: BaseException) -> str:
     """Format an exception's traceback, omitting the worker's own frames before the user's function."""
     frames = traceback.extract_tb(error.__traceback__, limit=-_MAX_FRAMES)
-    user_frames = dropwhile(lambda frame: frame.filename.startswith(_WORKER_PACKAGE_DIR), frames)
+    user_frames = dropwhile(lambda frame: frame.filename.startswith(_OWN_DIRS), frames)
     # Drop the column information, so that no ^^^^ lines are printed.
     bare = [(frame.filename, frame.lineno or 0, frame.name, frame.line) for frame in user_frames]
     return "".join(traceback.StackSummary.from_list(bare).format())

@@ -26,6 +26,7 @@ from warrener.client.gateway_address import build_gateway_address
 from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
+from warrener.core.concurrency import get_loop_factory
 from warrener.core.task_kinds import TaskKind
 from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
@@ -34,7 +35,6 @@ from warrener.files.transfers.registry import TransferRegistry
 from warrener.messages.signing import create_keys
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
-from warrener.runtime.service import get_loop_factory
 from warrener.targets.local import LocalTarget, stop_all_jobs
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP

@@ -183,6 +183,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/callbacks/{token}": PUBLIC,
     # The installation
     "GET /api/v1/host-failures": VIEW_SHARED,
+    "POST /api/v1/workers/{name}/restart": ADMIN,
     "GET /health": PUBLIC,
     "GET /api/v1/openapi.json": ANY_USER,
     "GET /api/v1/schema": ANY_USER,

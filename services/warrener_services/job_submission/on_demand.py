@@ -1,21 +1,18 @@
 """Executes the calls of `@task(worker=…)` on a local server that does not run that worker itself.
 
 Each run gets its own process for each worker name, with the run's code, interpreter, variables and directory, so no
-call can meet the code of another run. `warrener.sdk.worker_process` is the other side. Isolated functions get further
-processes, which make one call at a time. All of them end with `OnDemandExecutor.stop_run`.
+call can meet the code of another run. `warrener.sdk.worker_process` loads its calls. All processes
+end with `OnDemandExecutor.stop_run`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
-from itertools import count
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 from warrener.config.settings import Settings
 from warrener.core import system
@@ -28,12 +25,11 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import PathPatterns
 from warrener.files.run_files import SiteFiles
 from warrener.fs.threads import run_in_thread
-from warrener.messages.state_keys import decrypt_keys
-from warrener.scheduling.attempt_progress import sanitize_progress_message, update_progress
 from warrener.sdk.encoding import VALUES_DIR
 from warrener.sdk.job import BOOTSTRAP
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.call_files import CallFiles
+from warrener.worker.functions.processes import WorkerProcesses
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 from warrener.workflows.spec.task_kinds import FunctionCallSpec
 from warrener_services.job_submission.errors import translate_os_errors
@@ -46,7 +42,6 @@ MAX_CALLS = 1_000
 """How many calls of one worker name are active at once. Only coroutines can all run, and the others wait for a slot."""
 _MAX_ARGUMENT_BYTES = 512 * 1024 * 1024
 """Each call has its own copy of its arguments, so further calls wait while the active ones have more than this."""
-_CANCEL_TIMEOUT_S = 3.0
 _SHARED_PROCESS_NOTE = "all calls of its worker share that process; set isolate=True for a function that may crash"
 
 
@@ -59,129 +54,26 @@ class _Command(NamedTuple):
     code_dir: Path
 
 
-class _ActiveCall(NamedTuple):
-    assignment: AssignedAttempt
-    answer: asyncio.Future[dict[str, Any] | ProcessDiedError]
-
-
-class _Process:
-    """A process, and the calls that it is making."""
-
-    def __init__(self, command: _Command) -> None:
-        self._subprocess = FunctionSubprocess(command.argv, command.env, command.directory)
-        self._subprocess.log_pipes.redirect_to(self._log_unattributed)
-        self._calls: dict[int, _ActiveCall] = {}
-        self._numbers = count()
-        self._unsent: list[dict[str, Any]] | None = []
-        self._reader = asyncio.create_task(self._read_messages())
-
-    @property
-    def is_usable(self) -> bool:
-        return not self._reader.done() and self._subprocess.is_alive
-
-    async def call(self, assignment: AssignedAttempt, request: dict[str, Any], *, is_async: bool) -> dict[str, Any]:
-        """Make a call, and return its answer. Raise `ProcessDiedError` if the process ends first."""
-        number = next(self._numbers)
-        answer = asyncio.get_running_loop().create_future()
-        self._calls[number] = _ActiveCall(assignment, answer)
-        self._send({"id": number, "request": request})
-        try:
-            outcome: dict[str, Any] | ProcessDiedError = await asyncio.shield(answer)
-        except asyncio.CancelledError:
-            if request["is_isolated"]:
-                self._subprocess.kill()
-            elif assignment.stop_reason is not None:
-                await self._cancel(number, is_async=is_async)
-            raise
-        if isinstance(outcome, ProcessDiedError):
-            raise outcome
-        return outcome
-
-    async def stop(self) -> None:
-        await self._subprocess.stop()
-        await asyncio.wait([self._reader])
-
-    async def _cancel(self, number: int, *, is_async: bool) -> None:
-        if (call := self._calls.get(number)) is None:
-            return
-        self._send({"id": number, "cancel": True})
-        if is_async:
-            await asyncio.wait([call.answer], timeout=_CANCEL_TIMEOUT_S)
-        if not call.answer.done():
-            lingering = call.assignment.lingering_thread = Future()
-            call.answer.add_done_callback(lambda _: lingering.set_result(None))
-
-    def _send(self, message: dict[str, Any]) -> None:
-        if self._unsent is None:
-            self._subprocess.send(message)
-        else:
-            self._unsent.append(message)
-
-    async def _read_messages(self) -> None:
-        ending = ProcessDiedError(None)
-        try:
-            await self._subprocess.connect()
-            for message in self._unsent or ():
-                self._subprocess.send(message)
-            self._unsent = None
-            while True:
-                self._handle(await self._subprocess.receive())
-        except ProcessDiedError as error:
-            ending = error
-        finally:
-            self._read_output()
-            self._subprocess.kill()
-            while self._calls:
-                self._calls.popitem()[1].answer.set_result(ending)
-
-    def _handle(self, message: dict[str, Any]) -> None:
-        if (call := self._calls.get(message["id"])) is None:
-            return
-        assignment = call.assignment
-        if "started" in message:
-            assignment.timeout_start_s = asyncio.get_running_loop().time()
-        if "stream" in message:
-            assignment.log(message["stream"], message["text"])
-        if message.get("progress"):
-            fraction, text = message["progress"]
-            text = sanitize_progress_message(text)
-            assignment.progress = update_progress(assignment.progress, fraction, text, time.monotonic())
-        if "answer" in message:
-            self._read_output()
-            del self._calls[message["id"]]
-            call.answer.set_result(message["answer"])
-
-    def _read_output(self) -> None:
-        self._subprocess.log_pipes.drain()
-        self._subprocess.log_pipes.redirect_to(self._log_unattributed)
-
-    def _log_unattributed(self, stream: Literal["stdout", "stderr"], text: str, missing_bytes: int = 0, /) -> None:
-        """Give the output of child processes and compiled libraries to the oldest call, since it names no call."""
-        unstopped = (call.assignment for call in self._calls.values() if call.assignment.stop_reason is None)
-        if (assignment := next(unstopped, None)) is not None:
-            assignment.log(stream, text, missing_bytes)
-
-
 @dataclass
 class _RunProcesses:
-    """The processes of one run. The keys are the names of its workers."""
+    """The processes of one run, by the names of its workers."""
 
     command: _Command | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    shared: dict[str, _Process] = field(default_factory=dict)
-    idle: dict[str, list[_Process]] = field(default_factory=dict)
-    """The processes of isolated functions that have no call."""
-    started: list[_Process] = field(default_factory=list)
+    workers: dict[str, WorkerProcesses] = field(default_factory=dict)
     active_calls: int = 0
 
-    def start(self) -> _Process:
-        assert self.command is not None
-        self.started = [process for process in self.started if process.is_usable]
-        self.started.append(_Process(self.command))
-        return self.started[-1]
+    def get(self, name: str) -> WorkerProcesses:
+        command = self.command
+        assert command is not None
+        if name not in self.workers:
+            self.workers[name] = WorkerProcesses(
+                lambda _: FunctionSubprocess(command.argv, command.env, command.directory)
+            )
+        return self.workers[name]
 
     async def stop(self) -> None:
-        await asyncio.gather(*(process.stop() for process in self.started))
+        await asyncio.gather(*(processes.stop() for processes in self.workers.values()))
 
 
 class OnDemandExecutor:
@@ -318,46 +210,32 @@ class OnDemandExecutor:
     ) -> Json:
         dispatch = assignment.dispatch
         assert processes.command is not None
-        pool_key = await assignment.secrets_key.get() if dispatch.secrets and assignment.secrets_key else ""
         request: dict[str, Any] = {
             "function": spec.reference,
             "kwargs": spec.args,
             "code": str(processes.command.code_dir),
-            "values": str(files.values_dir),
-            "support": str(files.support_dir),
+            "values": files.values_dir,
+            "support": files.support_dir,
             "site": str(self._stores.site.root.absolute()),
             "directory": str(processes.command.directory),
             "is_private": False,
             "is_item": dispatch.is_item,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
-            "state_keys": decrypt_keys(pool_key, dispatch.project, dispatch.secrets),
+            "state_keys": await assignment.get_state_keys(),
             "secrets": [],
             "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
-            "run": dispatch.run,
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
             "is_dynamic": True,
-            "is_isolated": is_isolated,
-            "has_timeout": dispatch.timeout_s is not None,
-            "last_progress": dispatch.progress,
         }
-        name = spec.function.rpartition(".")[0]
-        idle = processes.idle.setdefault(name, [])
-        if is_isolated:
-            idle[:] = [process for process in idle if process.is_usable]
-            process = idle.pop() if idle else processes.start()
-        else:
-            if name not in processes.shared or not processes.shared[name].is_usable:
-                processes.shared[name] = processes.start()
-            process = processes.shared[name]
         try:
-            answer = await process.call(assignment, request, is_async=spec.is_async)
+            answer = await processes.get(spec.app).call(
+                assignment, request, is_async=spec.is_async, is_isolated=is_isolated
+            )
         except ProcessDiedError:
             assignment.failure_note = "" if is_isolated else _SHARED_PROCESS_NOTE
             raise
-        if is_isolated:
-            idle.append(process)
         if "error" in answer:
             raise build_function_error(answer)
         result: Json = answer["result"]

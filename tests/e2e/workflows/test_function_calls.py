@@ -19,9 +19,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import SecretStr
 
 from tests.support.asyncio_debug import DEBUG_ENV, list_unsafe_calls
 from tests.support.sampling import case_count
+from tests.support.servers.process import list_descendants
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
 from warrener.core.errors import (
@@ -74,9 +76,12 @@ def repeat_back(once, *rest, task=None):
 
 @warrener.task(worker="sums")
 def breaks(how: str):
-    if how == "large":
-        return "x" * 70_000
     raise ValueError(f"no such plot: {how}")
+
+
+@warrener.task(worker="sums", name="fetch", rate_limit="1/1h", limits="host:{host}", priority=7)
+def limited(host: str):
+    return host
 """
 FLOW = """\
 import os
@@ -206,11 +211,7 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
     with pytest.raises(TaskFailedError, match=r"sums\.breaks \(run \w{16}\): ValueError: no such plot: x") as raised:
         client.call("sums.breaks", how="x").result(60)
     assert raised.value.cause is FailureCause.ERROR
-    with pytest.raises(
-        TaskFailedError, match=r"the output has 70,002 bytes as JSON \(maximum: 65,536\): write the data"
-    ) as raised:
-        client.call("sums.breaks", how="large").result(60)
-    assert raised.value.cause is FailureCause.REJECTED  # It is not retried.
+    assert repr(raised.value.__cause__) == "ValueError('no such plot: x')"
     with pytest.raises(TaskFailedError, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
         client.call("sums.ad", a=1).result(60)
     assert raised.value.cause is FailureCause.REJECTED
@@ -255,8 +256,70 @@ def test_call_raises_if_it_cannot_be_stored(client: Client, sums: Any, tmp_path:
         client.call("sums.add", a=object())
     with pytest.raises(TypeError, match=r"add\(\): missing a required argument: 'a'"):
         client.call(sums.add, b=1)
-    with pytest.raises(TypeError, match="takes only keyword arguments"):
-        client.call("sums.add", 1, b=1)
+    with pytest.raises(ValueError, match="the argument a is a secret"):
+        client.call(sums.add, SecretStr("password"))
+    with pytest.raises(TypeError, match=r"write add.delay\(…\) to send the call to its worker"):
+        sums.add.submit(1)
+
+
+@pytest.mark.parametrize("size", [70_000, 900_000])
+def test_values_have_any_size(client: Client, sums: Any, size: int) -> None:
+    text = "é" * size
+    assert client.call("sums.add", text, b="!").result(60) == f"{text}!"
+    assert client.get_call(client.submit_call(sums.add, [b"a" * size, b"b"]).id).result(60) == b"a" * size + b"b"
+    assert client.call(sums.add, [*range(size // 9)], [text]).result(60) == [*range(size // 9), text]
+    assert client.submit_call(sums.breaks, [text]).exception(60).args == (f"no such plot: {text}",)
+
+
+def test_json_that_looks_like_a_stored_value_stays_json(client: Client) -> None:
+    value = {"$type": "stored", "value": "0" * 64, "format": "text"}
+    assert client.call("sums.repeat_back", value, 1).result(60) == [value, [1], None]
+    assert client.call("values.echo", value).result(60) == value
+
+
+def test_options_of_the_decorator_apply_and_an_administrator_overrides_the_rate(client: Client, sums: Any) -> None:
+    client.apply({"limits": {"host:*": 2}})
+    first, second = (client.submit_call(sums.limited, ["a"]) for _ in range(2))
+    assert first.result(60) == "a"
+    wait_until_sync(lambda: "to 1/1h, which is its rate_limit" in second.wait_reason())
+    assert client.get_task(second.id, "fetch").priority == 7
+    assert {limit.name for limit in client.get("limits") if limit.waiting} == {
+        "host:a",
+        "project:default:rate:sums.limited",
+    }
+    client.apply({"limits": {"project:default:rate:sums.limited": {"rate": "100/1s"}}})
+    assert second.result(60) == "a"
+
+
+def test_state_says_that_no_worker_has_the_name(client: Client) -> None:
+    call = client.submit_call("summs.add", [1])
+    wait_until_sync(lambda: call.state() == "no_worker")
+    with pytest.raises(TimeoutError, match=r"no worker.*summs"):
+        call.result(0)
+    assert call.cancel()
+
+
+def test_restart_loads_an_edit_and_loses_no_call(client: Client, up: UpProcess) -> None:
+    def restart(name: str, code: str) -> subprocess.CompletedProcess[str]:
+        (up.directory / "sums.py").write_text(APP + code)
+        command = [Path(sys.executable).with_name("warrener"), "workers", "restart", name]
+        env = os.environ | {"WARRENER_GATEWAY": up.gateway}
+        return subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+
+    running = client.submit_call("sums.wait_for", ["restart"])
+    wait_until_sync((up.directory / "restart.begun").exists)
+    broken = restart("sums", "def (")
+    assert (broken.returncode, "was not restarted" in broken.stderr, "sums.py:" in broken.stderr) == (1, True, True), (
+        broken
+    )
+    assert client.call("sums.add", 1).result(60) == client.call("values.echo_apart", 1).result(60) == 1
+    assert "Restarted" in restart("sums", '@warrener.task(worker="sums")\ndef new():\n    return 7\n').stdout
+    assert client.call("sums.new").result(60) == 7
+    (up.directory / "restart").touch()
+    assert running.result(60) == "restart"
+    assert (client.get_task(running.id, "wait_for").attempt, running.logs()) == (1, "")
+    with pytest.raises(NotFoundError, match="sums"):
+        client.restart_workers("summs")
 
 
 def test_callback_of_a_future_can_make_a_call(client: Client, up: UpProcess) -> None:
@@ -382,8 +445,7 @@ def test_task_object_takes_and_returns_python_values(client: Client, sums: Any) 
     assert client.call(sums.add, a=(1,), b=(date.min,)).result(60) == (1, date.min)
     assert list(client.map(sums.add, a=[b"a", b"b"], b=repeat(b"{{"))) == [b"a{{", b"b{{"]
     assert client.call("sums.add", a=[{"$type": "int", "value": "1"}], b=[]).result(60)[0]["value"] == "1"
-    with pytest.raises(TaskFailedError, match="WARRENER_ALLOW_PICKLE"):
-        client.call(sums.add, a=Fraction(1, 3)).result(60)
+    assert str(client.submit_call(sums.breaks, [Fraction(1, 3)]).exception(60)) == "no such plot: 1/3"
     with pytest.raises(TaskFailedError, match="longer than its timeout"):
         client.call(sums.wait_for.options(timeout=0.2), name="never").result(60)
 
@@ -394,7 +456,7 @@ def test_workflow_passes_values_of_any_size_to_the_worker_that_the_user_runs(up:
     env = os.environ | {"WARRENER_STATE": str(up.directory / "state")}
     command = [sys.executable, "-c", "import flow; print(flow.flow.run())"]
     done = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, timeout=200, check=True)
-    assert done.stdout == f"{up.pid}\n"
+    assert int(done.stdout) in list_descendants(up.pid)
 
 
 @pytest.mark.slow

@@ -42,7 +42,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.runtime.service import run_until_stopped
 from warrener.targets.local import stop_all_jobs
-from warrener_services.cli.launch.app_loader import load_apps
+from warrener.worker.functions.worker import load_apps
 from warrener_services.data_staging.__main__ import run as run_staging_worker
 from warrener_services.gossip.__main__ import run as run_gossip
 from warrener_services.job_submission.__main__ import run as run_job_worker

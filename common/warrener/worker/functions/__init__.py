@@ -1,13 +1,17 @@
-"""Workers that run users' Python functions for `call` tasks.
+"""Workers that run users' Python functions for `call` tasks. The functions never run in the worker's own process.
 
-worker.py           `Worker`, which serves the functions of one app
-registry.py         finds those functions, and converts their arguments and results
-call_files.py       moves the large values of a workflow function's calls to and from the run's store
-event_loops.py      runs coroutine functions on a separate event loop
-thread_pool.py      runs blocking functions in threads
-process_pool.py     runs isolated functions in subprocesses
-subprocesses.py     starts and kills a subprocess, and exchanges messages with it
-subprocess_main.py  the main module of the subprocesses of isolated functions
-progress.py         progress reporting for functions and Python jobs
-log_capture.py      redirects a function's output to its task's log
+In the worker:
+
+worker.py        `Worker`, which serves the functions of one app
+app_code.py      the versions of the user's modules, and restarting them
+kept_sources.py  gives later processes the same version of those modules
+processes.py     the shared process and the isolated ones, also for the workers that a run starts
+subprocesses.py  starts and kills a process, and exchanges messages with it
+log_pipes.py     reads what a process writes to its descriptors
+call_files.py    moves the large values of a call to and from the run's store
+
+In the processes of the functions:
+
+app_process.py   converts the arguments, results and exceptions
+registry.py      finds the functions in the user's modules
 """

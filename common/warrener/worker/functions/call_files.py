@@ -1,4 +1,4 @@
-"""Gives a call from a workflow function its stored arguments, and stores the large parts of its result.
+"""Gives a call from Python its stored arguments, and stores the large parts of its result.
 
 They pass through the directories `support/.values` and `results/.values` of the attempt, as those of a job do. A call
 whose values are all small touches no file, so it also runs on a worker that cannot reach the run's store.
@@ -22,7 +22,7 @@ from warrener.messages.files import TaskFiles
 from warrener.sdk.encoding import FAILURE_DIR, VALUE, VALUES_DIR, SerializationError, iter_references
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import get_run_location_id
-from warrener.worker.stored_values import place_values, select_values, store_values
+from warrener.worker.stored_values import fetch_sent_values, place_values, select_values, store_values
 
 
 class CallFiles:
@@ -37,9 +37,9 @@ class CallFiles:
     def __init__(self, stores: SiteFiles, assignment: AssignedAttempt) -> None:
         self._stores = stores
         self._assignment = assignment
-        self.directory = stores.site.get_attempt_work_dir(assignment.ref).absolute()
-        self.support_dir = self.directory / "support"
-        self.values_dir = self.directory / "results" / VALUES_DIR
+        self.directory = str(stores.site.get_attempt_work_dir(assignment.ref).absolute())
+        self.support_dir = f"{self.directory}/support"
+        self.values_dir = f"{self.directory}/results/{VALUES_DIR}"
 
     @asynccontextmanager
     async def use(self) -> AsyncIterator[None]:
@@ -49,17 +49,17 @@ class CallFiles:
         except TaskFailedError as error:
             if isinstance(error.exception, dict) and any(iter_references(error.exception.get(VALUE))):
                 try:
-                    await self._store(self.values_dir.parent / FAILURE_DIR / VALUES_DIR)
+                    await self._store(Path(self.directory, "results", FAILURE_DIR, VALUES_DIR))
                 except (OSError, TaskFailedError):  # It keeps its class and its message.
                     del error.exception[VALUE]
             raise
         else:
             if os.path.exists(self.values_dir):  # noqa: ASYNC240, PTH110 - a thread would cost more than a short call
-                await self._store(self.values_dir)
+                await self._store(Path(self.values_dir))
         finally:
             if os.path.exists(self.directory):  # noqa: ASYNC240, PTH110
                 with suppress(OSError):  # The cleanup of the site removes anything that is left.
-                    await run_in_thread(remove_tree, str(self.directory))
+                    await run_in_thread(remove_tree, self.directory)
 
     async def open_store(self) -> RunFiles:
         """Return the files of the run, or raise `TaskFailedError` if this worker cannot reach them."""
@@ -85,6 +85,8 @@ class CallFiles:
         if not references:
             return []
         files = await self.open_store()
+        if "reference" not in self._assignment.dispatch.body:  # A client has uploaded them.
+            return await fetch_sent_values(references, files)
         try:
             return await select_values(references, await files.load(self._assignment.dispatch.layers), files)
         except SerializationError as error:
@@ -93,7 +95,7 @@ class CallFiles:
     async def place_arguments(self, entries: Sequence[Entry]) -> None:
         """Give the call the files from `list_arguments`."""
         if entries:
-            await place_values(entries, self.support_dir, await self.open_store())
+            await place_values(entries, Path(self.support_dir), await self.open_store())
 
     async def _store(self, directory: Path) -> None:
         files = await self.open_store()

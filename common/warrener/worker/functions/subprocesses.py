@@ -1,7 +1,7 @@
 """A subprocess that executes functions, with a socket for its messages and two pipes for its output.
 
 Each such process leads a process group. The whole group is killed together, and so are the processes that have left it.
-If the parent dies instead, the process's watchdog kills the group; see `warrener.sdk.worker_process.fork_watchdog`.
+If the parent dies instead, the process's watchdog kills the group; see `warrener.sdk.call_server`.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.system import set_process_marker
+from warrener.core.json_utils import dump_json
+from warrener.core.system import read_resident_bytes, set_process_marker
 from warrener.fs.safe_io import close_on_fork
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
-from warrener.worker.functions.log_capture import SubprocessLogPipes
+from warrener.worker.functions.log_pipes import SubprocessLogPipes
 
 _EXIT_TIMEOUT_S = 2.0
 _MAX_MESSAGE_BYTES = 256 * 1024 * 1024
@@ -46,12 +47,17 @@ class FunctionSubprocess:
         argv: Its command. It gets two more arguments: the descriptors of its socket and of the pipe for its watchdog.
         env: Its environment variables.
         directory: Its working directory, unless that is the parent's.
+        has_pipes: Whether its descriptors 1 and 2 are the `log_pipes`, and not those of the parent.
+        stdin: Its standard input, unless that is empty.
 
     Raises:
         TaskFailedError: If it cannot be started.
     """
 
-    def __init__(self, argv: Sequence[str], env: Mapping[str, str], directory: Path | None = None) -> None:
+    def __init__(
+        self, argv: Sequence[str], env: Mapping[str, str], directory: Path | None = None, *,
+        has_pipes: bool = True, stdin: IO[bytes] | None = None,
+    ) -> None:  # fmt: skip
         marker = secrets.token_hex(16)
         self._env_marker = f"{_MARKER_ENV_VAR}={marker}".encode()
         self.log_pipes = SubprocessLogPipes()
@@ -65,11 +71,11 @@ class FunctionSubprocess:
                 liveness_fd, own_end = os.pipe()
                 own_ends.enter_context(close_on_fork(own_end))
                 child_ends.callback(os.close, liveness_fd)
-                out, err = child_ends.enter_context(self.log_pipes.open_write_ends())
+                out, err = child_ends.enter_context(self.log_pipes.open_write_ends()) if has_pipes else (None, None)
                 descriptors = (child_socket.fileno(), liveness_fd)
                 self._process = subprocess.Popen(  # noqa: S603 - runs Warrener's own code
                     [*argv, *map(str, descriptors)],
-                    stdin=subprocess.DEVNULL,
+                    stdin=stdin or subprocess.DEVNULL,
                     stdout=out,
                     stderr=err,
                     pass_fds=descriptors,
@@ -90,23 +96,36 @@ class FunctionSubprocess:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
+    def read_memory_bytes(self) -> int:
+        """Return the resident memory of the process."""
+        return read_resident_bytes(self._process.pid)
+
+    def receive_first(self) -> list[dict[str, Any]]:
+        """Block until a process that then waits for a request has sent a line, or raise `ProcessDiedError`."""
+        with suppress(ConnectionError), self._socket.makefile("rb") as lines:
+            if (line := lines.readline()).endswith(b"\n"):
+                return list(json.loads(line))
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_EXIT_TIMEOUT_S)
+        raise ProcessDiedError(self._process.poll())
+
     async def connect(self) -> None:
         """Prepare for `send` and `receive`."""
         self._reader, self._writer = await asyncio.open_connection(sock=self._socket, limit=_MAX_MESSAGE_BYTES)
 
-    def send(self, message: Mapping[str, Any]) -> None:
-        """Send a message. If the process has ended, `receive` says so."""
+    def send(self, messages: Sequence[Mapping[str, Any]]) -> None:
+        """Send some messages. If the process has ended, `receive` says so."""
         assert self._writer is not None
         if not self._writer.is_closing():
-            self._writer.write(json.dumps(message).encode() + b"\n")
+            self._writer.write(dump_json(messages).encode() + b"\n")
 
-    async def receive(self) -> dict[str, Any]:
-        """Return the next message, or raise `ProcessDiedError`."""
+    async def receive(self) -> list[dict[str, Any]]:
+        """Return the next messages, or raise `ProcessDiedError`."""
         try:
-            message: dict[str, Any] = json.loads(await self._reader.readuntil())
+            messages: list[dict[str, Any]] = json.loads(await self._reader.readuntil())
         except (EOFError, ConnectionError):
             raise ProcessDiedError(await self._wait_for_exit()) from None
-        return message
+        return messages
 
     async def stop(self) -> None:
         """Give the process a moment to exit by itself, and then kill what is left of it."""

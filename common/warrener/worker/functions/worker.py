@@ -1,67 +1,56 @@
-"""`Worker`, the long-running process for the tasks that have the option `worker`."""
+"""`Worker`, which a user runs for the tasks that have the option `worker`."""
 
 from __future__ import annotations
 
+import asyncio
 import difflib
-import inspect
-import sys
-import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
-from contextvars import copy_context
-from functools import partial
-from pathlib import Path
+import math
+from collections.abc import Sequence
 from typing import Any
-
-import structlog
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.ids import NAME_RULE, is_valid_name
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.system import count_cpus
 from warrener.core.task_kinds import TaskKind
 from warrener.files.run_files import SiteFiles
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.functions import progress  # noqa: F401 - `warrener.progress` looks it up
+from warrener.worker.functions.app_code import AppCode, CodeVersion
 from warrener.worker.functions.call_files import CallFiles
-from warrener.worker.functions.event_loops import FunctionEventLoop
-from warrener.worker.functions.log_capture import capture_output, current_assignment
-from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool
-from warrener.worker.functions.registry import RegisteredFunction, WorkerTask, register_functions
+from warrener.worker.functions.processes import Answer
 from warrener.worker.functions.subprocesses import ProcessDiedError
-from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
-from warrener.worker.results import format_exception
-
-log = structlog.get_logger("warrener.worker")
 
 _FORCED_ISOLATION_NOTE = (
     "workers stopped responding during earlier attempts, "
     "so this attempt ran in its own process; set isolate=True to do that for every call"
 )
 
-_SOURCE_CHECK_INTERVAL_S = 1.0
+
+def load_apps(references: Sequence[str]) -> list[Worker]:
+    """Have a process import the modules of `--app MODULE[:WORKER]`, and return their workers, which share it.
+
+    Raises:
+        InvalidSettingsError: If a module cannot be imported or has no task with the option `worker`.
+    """
+    if not references:
+        return []
+    code = AppCode(references)
+    return [Worker(app, code) for app in code.version.apps]
 
 
 class Worker:
-    """Runs the `call` tasks of one app.
+    """Runs the `call` tasks of one app."""
 
-    Args:
-        app: The name by which tasks refer to this worker. It may contain a-z, 0-9, `_` and `-`.
-        tasks: Its functions. Those of other apps are ignored.
-        modules: The modules in which a subprocess finds the same tasks.
-
-    Raises:
-        InvalidSettingsError: If the name is invalid, or if two functions have the same name.
-    """
-
-    def __init__(self, app: str, tasks: Iterable[WorkerTask], modules: Sequence[str] = ()) -> None:
-        if not is_valid_name(app):
-            raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
+    def __init__(self, app: str, code: AppCode) -> None:
         self.app = app
-        self.modules = modules
-        self.functions = register_functions(app, tasks)
+        self.code = code
+
+    @property
+    def functions(self) -> list[str]:
+        """The names of its functions, as `app.function`."""
+        return [name for name in self.code.version.functions if name.partition(".")[0] == self.app]
 
     async def serve(self, settings: Settings, broker: Broker | None = None) -> None:
         """Serve calls until cancelled.
@@ -73,138 +62,118 @@ class Worker:
         from warrener.targets.site_files import open_site_files
         from warrener.worker.startup import get_site, run_worker
 
-        threads = FunctionThreadPool(settings.slots)
-        async with open_site_files(settings, get_site(settings)) as stores:
-            executor = FunctionCallExecutor(self, threads, stores)
-            try:
-                with capture_output():
-                    await run_worker(settings, broker, executor, apps=(self.app,))
-            finally:
-                executor.close()
-                threads.shutdown()
-
-
-class _SourceWatcher:
-    """Notices when one of the modules of a worker is edited. The worker keeps running the code that it loaded."""
-
-    def __init__(self, worker: Worker) -> None:
-        modules = {*worker.modules, *(function.call.__module__ for function in worker.functions.values())}
-        files = (getattr(sys.modules.get(name), "__file__", None) for name in modules)
-        self._versions = {Path(file): _get_file_version(Path(file)) for file in files if file}
-        self._next_check_s = 0.0
-        self._warning = ""
-
-    def get_warning(self) -> str:
-        """Return a warning if a file has changed, or else an empty string. The files are checked once a second."""
-        if not self._warning and (now_s := time.monotonic()) >= self._next_check_s:
-            self._next_check_s = now_s + _SOURCE_CHECK_INTERVAL_S
-            for path, version in self._versions.items():
-                if _get_file_version(path) != version:
-                    self._warning = f"{path.name} has changed since the worker started; restart the worker to use it"
-                    log.warning("module has changed since the worker started; restart the worker", file=str(path))
-        return self._warning
-
-
-def _get_file_version(path: Path) -> tuple[int, int] | None:
-    with suppress(OSError):
-        stats = path.stat()
-        return stats.st_mtime_ns, stats.st_size
-    return None
+        # Whoever may submit to a server for one machine can also run any command there, unless that has a sandbox.
+        trusts_callers = settings.has_memory_broker and not settings.sandbox
+        async with self.code, open_site_files(settings, get_site(settings)) as stores:
+            executor = FunctionCallExecutor(self, stores, trusts_callers=trusts_callers)
+            await run_worker(settings, broker, executor, apps=(self.app,))
 
 
 class FunctionCallExecutor:
-    """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`.
+    """Executes `call` tasks with the functions of one `Worker`.
 
-    `stores` has the large values of workflow functions. The default is the store in the worker's site directory.
+    Args:
+        worker: The worker.
+        stores: Has the large values. The default is the store in the worker's site directory.
+        trusts_callers: Whether to load the pickles among the arguments from clients, which can run any code.
     """
 
     kind = TaskKind.CALL
 
-    def __init__(self, worker: Worker, thread_pool: FunctionThreadPool, stores: SiteFiles | None = None) -> None:
-        self._stores = stores
+    def __init__(self, worker: Worker, stores: SiteFiles | None = None, *, trusts_callers: bool = False) -> None:
         self._worker = worker
-        self._thread_pool = thread_pool
-        self._loop = FunctionEventLoop()
-        self._processes = FunctionProcessPool(worker.app, worker.modules)
-        self._sources = _SourceWatcher(worker)
+        self._prefix = f"{worker.app}."
+        self._stores = stores
+        self._trusts_callers = trusts_callers
+        self._suspects = asyncio.Semaphore(count_cpus())
+
+    async def restart(self) -> list[str]:
+        await self._worker.code.restart()
+        return self._worker.functions
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        version = self._worker.code.version
         body = assignment.dispatch.body
-        function = self._worker.functions.get(body.get("function", ""))
-        if function is None:
-            raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(str(body.get("function", ""))))
-        if warning := self._sources.get_warning():
-            assignment.log("stderr", f"warning: {warning}\n")
-            assignment.is_uncacheable = True  # The cache key may describe the new code.
-        assignment.failure_note = warning
-        if "reference" not in body:
-            return await self._call(assignment, function, None)
+        name = str(body.get("function", ""))
+        if name not in version.functions or not name.startswith(self._prefix):
+            raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(name))
         if changed := body.get("changed_variables"):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the workflow or its script has changed {changed}, but the worker {self._worker.app} serves many runs "
                 "and keeps its own value; pass the value as an argument",
             )
-        files = CallFiles(self._stores or SiteFiles(assignment.site), assignment)
-        async with files.use():
-            nodes = drop_hidden_arguments(body.get("args", {}))
-            await files.place_arguments(await files.list_arguments(nodes.values()))
-            return await self._call(assignment, function, files.directory)
+        if file := version.find_changed_file():
+            warning = f"{file} has changed since the worker started; run `warrener workers restart {self._worker.app}`"
+            assignment.log("stderr", f"warning: {warning}\n")
+            assignment.failure_note = warning
+            assignment.is_uncacheable = True  # The cache key may describe the new code.
+        version.active_calls += 1
+        try:
+            if body.get("is_encoded") or body.get("has_json_result"):
+                return await self._call_with_files(assignment, version)
+            return await self._call(assignment, version, {"body": body})
+        finally:
+            version.active_calls -= 1
 
-    async def _call(self, assignment: AssignedAttempt, function: RegisteredFunction, directory: Path | None) -> Json:
+    async def _call_with_files(self, assignment: AssignedAttempt, version: CodeVersion) -> Json:
         dispatch = assignment.dispatch
-        warning = assignment.failure_note
-        call = function.prepare(dispatch.body, dispatch.pickle_key, directory, is_item=dispatch.is_item)
-        if function.isolate or assignment.dispatch.isolated:
-            assignment.failure_note = warning if function.isolate else _FORCED_ISOLATION_NOTE
-            try:
-                return await self._run_isolated(assignment, directory)
-            except FunctionLoadError:
-                if function.isolate:
-                    raise
-                assignment.failure_note = warning
+        body = dispatch.body
+        files = CallFiles(self._stores or SiteFiles(assignment.site), assignment)
+        request = {
+            "body": body,
+            "directory": files.directory,
+            "pickle_key": dispatch.pickle_key,
+            "trusts_caller": self._trusts_callers and not dispatch.is_confined and "reference" not in body,
+            "state_keys": await assignment.get_state_keys(),
+            "is_item": dispatch.is_item,
+        }
+        async with files.use():
+            if "reference" in body or "code" in body:
+                nodes = drop_hidden_arguments(body.get("args", {}))
+                await files.place_arguments(await files.list_arguments(nodes.values()))
+            return await self._call(assignment, version, request)
+
+    async def _call(self, assignment: AssignedAttempt, version: CodeVersion, request: dict[str, Any]) -> Json:
+        dispatch = assignment.dispatch
+        is_async, isolate = version.functions[dispatch.body["function"]]
+        is_isolated = isolate or dispatch.isolated
+        if is_isolated and not isolate:
+            assignment.failure_note = _FORCED_ISOLATION_NOTE
         try:
-            if not function.is_async:
-                result = await self._run_in_thread(assignment, call)
-                if not inspect.isawaitable(result):
-                    return result
-                # A coroutine function behind a plain decorator, for example, returns an awaitable.
-                call = partial(_await_value, result)
-            return await self._loop.run(assignment, call)
-        except (SystemExit, KeyboardInterrupt) as error:
-            raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
-
-    async def _run_in_thread(self, assignment: AssignedAttempt, call: Callable[[], Any]) -> Any:
-        context = copy_context()
-        context.run(current_assignment.set, assignment)
-        return await run_in_thread(
-            self._thread_pool, partial(context.run, call), partial(setattr, assignment, "lingering_thread")
-        )
-
-    async def _run_isolated(self, assignment: AssignedAttempt, directory: Path | None) -> Json:
-        """Call a function in a subprocess, and return its output.
-
-        If the scheduler forced the isolation because earlier attempts killed their workers, and the subprocess dies
-        too, the task fails with the cause `POISON` and is not retried.
-        """
-        try:
-            return await self._processes.call(assignment, directory)
+            answer = await version.processes.call(assignment, request, is_async=is_async, is_isolated=is_isolated)
         except ProcessDiedError as error:
-            if assignment.dispatch.isolated:
+            if dispatch.isolated:  # Its earlier attempts have killed their workers.
                 raise TaskFailedError(FailureCause.POISON, str(error), exit_code=error.exit_code) from error
-            raise
+            if is_isolated:
+                raise
+            answer = await self._repeat_alone(assignment, version, request, error)
+        if "error" not in answer:
+            result: Json = answer["result"]
+            return result
+        failure = TaskFailedError(
+            FailureCause(answer["cause"]),
+            answer["error"],
+            exit_code=answer["exit_code"],
+            blames_host=answer["blames_host"],
+        )
+        failure.exception = answer.get("exception")
+        raise failure
 
-    def close(self) -> None:
-        """Close the event loop of coroutine functions, and kill the processes of isolated functions."""
-        self._loop.close()
-        self._processes.close()
+    async def _repeat_alone(
+        self, assignment: AssignedAttempt, version: CodeVersion, request: dict[str, Any], crash: ProcessDiedError
+    ) -> Answer:
+        """Repeat a call in a process of its own, so that only the one that has crashed the shared process fails."""
+        dispatch = assignment.dispatch
+        if dispatch.body.get("once") or dispatch.on_lost != "retry":
+            raise TaskFailedError(FailureCause.LOST, f"{crash}; all calls of its worker share that process")
+        assignment.log("stderr", f"warning: {crash}; the call starts again, in a process of its own\n")
+        assignment.timeout_start_s = math.inf
+        async with self._suspects:
+            return await version.processes.call(assignment, request, is_async=False, is_isolated=True)
 
     def _format_unknown_function(self, name: str) -> str:
         near = difflib.get_close_matches(name, self._worker.functions, n=3)
         known = ", ".join(near or sorted(self._worker.functions)[:10]) or "(none)"
         hint = "did you mean" if near else "available functions:"
         return f"the worker {self._worker.app} has no function {name[:80]!r}; {hint} {known}"
-
-
-async def _await_value(awaitable: Awaitable[Any]) -> Any:
-    return await awaitable

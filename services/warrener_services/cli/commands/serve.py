@@ -214,7 +214,7 @@ def serve_app(
 
     Example: warrener serve app images
     """
-    from warrener_services.cli.launch.app_loader import load_apps
+    from warrener.worker.functions.worker import load_apps
 
     settings = read_cluster_settings()
     worker, *others = load_apps([module])

@@ -1,4 +1,4 @@
-"""`warrener workers`: list and inspect workers."""
+"""`warrener workers`: list, inspect and restart workers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _GROUP_EPILOG = """
   warrener pause host/node7 --wait
 """
 
-workers = create_group("List the workers, and inspect the autoscaler.", _GROUP_EPILOG)
+workers = create_group("List and restart the workers, and inspect the autoscaler.", _GROUP_EPILOG)
 
 
 @workers.command("list", epilog=_WORKERS_EPILOG)
@@ -94,6 +94,31 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
     _print_fields("", _list_worker_fields(worker, member))
     _print_fields("From its heartbeats:", _list_heartbeat_attributes(worker))
     _print_fields(f"From Serf, as tags of {worker.member}:", _list_gossip_attributes(worker))
+
+
+@workers.command()
+def restart(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The `worker` option of the tasks, or a worker's name.")],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Let a worker of Python functions load its modules again, after an edit.
+
+    Running calls end with the old code, and none is lost. If the new code cannot be imported, the old code stays.
+
+    Example: warrener workers restart images
+    """
+    with open_client() as client:
+        answers = client.restart_workers(name)
+    if as_json:
+        print_json(answers)
+    for answer in () if as_json else answers:
+        if answer.error:
+            print_stderr(f"{answer.worker} was not restarted: {format_one_line(answer.error, 1000)}")
+        else:
+            print_line(f"Restarted {answer.worker}, with {answer.functions} function{'s' * (answer.functions != 1)}.")
+    if any(answer.error for answer in answers):
+        raise typer.Exit(1)
 
 
 @workers.command("members")

@@ -19,8 +19,7 @@ from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.core.task_queues import get_app_queue
 from warrener.core.validation_messages import suggest_name
 from warrener.runtime.health import OFF
-from warrener.worker.functions.worker import Worker
-from warrener_services.cli.launch.app_loader import load_apps
+from warrener.worker.functions.worker import Worker, load_apps
 
 _KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9_-]+)(?::(?P<slots>[1-9]\d{0,4}))?")
 

@@ -171,7 +171,7 @@ def run_all_in_one(
     Raises:
         InvalidSettingsError: If the settings are invalid or the state directory is in use.
     """
-    from warrener_services.cli.launch.app_loader import load_apps
+    from warrener.worker.functions.worker import load_apps
 
     configuration = load_configuration()
     configuration.read_settings(Settings, **({"slots": slots} if slots else {}))  # Its errors have line numbers.

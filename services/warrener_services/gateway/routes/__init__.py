@@ -28,7 +28,7 @@ ROUTE_MODULES = {
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
     "tasks": r"runs/[^/]+/tasks",
     "task_logs": r"runs/[^/]+/tasks",
-    "monitoring": r"tasks|stats|overview|host-failures|dead-letters/reasons|schema|/health",
+    "monitoring": r"tasks|stats|overview|host-failures|dead-letters/reasons|workers/[^/]+/restart|schema|/health",
     "apply": r"apply",
     "dry_runs": r"dry-runs",
     "workflows": r"workflows",

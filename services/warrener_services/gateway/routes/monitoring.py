@@ -7,10 +7,10 @@ from datetime import timedelta
 from importlib.metadata import version
 from typing import Annotated
 
-from fastapi import APIRouter, Query, Response
+from fastapi import APIRouter, Path, Query, Response
 from pydantic import Field
 
-from warrener.api.admin import GatewayHealthView
+from warrener.api.admin import GatewayHealthView, WorkerRestartView
 from warrener.api.alerts import DeadLetterReasonView
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.overview import HostFailureList, OverviewView
@@ -27,6 +27,7 @@ from warrener_services.gateway.queries.monitoring import build_stats, build_time
 from warrener_services.gateway.queries.overview import build_host_failures, build_overview
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
+from warrener_services.gateway.worker_restarts import restart_workers
 
 router = create_router()
 health_router = APIRouter(tags=["installation"])
@@ -110,6 +111,15 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
     store, error = await asyncio.gather(gateway.store_health(lambda: _check_store(gateway)), get_broker_error(gateway))
     response.status_code = 200 if store else 503
     return GatewayHealthView(store=store, broker=not error, broker_error=error, version=version("warrener"))
+
+
+@router.post("/workers/{name}/restart", tags=["workers"], summary="Let a worker of functions load its modules again")
+async def restart_worker(
+    name: Annotated[str, Path(max_length=200, description="A worker, or the `worker` option of its tasks.")],
+    gateway: GatewayDep,
+) -> list[WorkerRestartView]:
+    """Return once the new code gets the calls. Running calls end with the old code, which stays if the import fails."""
+    return await restart_workers(gateway, name)
 
 
 @router.get("/schema", tags=["installation"], summary="Get the JSON Schema of workflow files")

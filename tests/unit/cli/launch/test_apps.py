@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.cli.launch.app_loader import load_apps
+from warrener.worker.functions.worker import load_apps
 
 _TASK = 'import warrener\n@warrener.task(worker="{}")\ndef {}(): pass\n'
 

@@ -1,0 +1,150 @@
+"""The user's modules as a worker knows them: by the processes that have imported them. It never imports them itself."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+import structlog
+
+from warrener.core.errors import InvalidSettingsError, TaskFailedError
+from warrener.fs.threads import run_in_thread
+from warrener.worker.functions.kept_sources import KeptSources
+from warrener.worker.functions.processes import WorkerProcesses
+from warrener.worker.functions.subprocesses import FunctionSubprocess
+
+log = structlog.get_logger("warrener.worker")
+
+_BOOTSTRAP = "import sys; sys.path[:] = {path!r}; from warrener.worker.functions.app_process import main; main()"
+_SOURCE_CHECK_INTERVAL_S = 1.0
+_RETIREMENT_POLL_S = 0.1
+
+
+class FunctionTraits(NamedTuple):
+    """What a worker must know about a function to call it."""
+
+    is_async: bool
+    isolate: bool
+
+
+class CodeVersion:
+    """One import of some modules. Creating it blocks until a process has imported them.
+
+    Attributes:
+        functions: The functions, as `app.function`.
+        active_calls: How many calls are using this version.
+
+    Raises:
+        InvalidSettingsError: If a module cannot be imported, or has no task with the option `worker`.
+    """
+
+    def __init__(self, references: Sequence[str], search_path: Sequence[str]) -> None:
+        options = json.dumps({"references": references, "argv": sys.argv})
+        self._argv = [sys.executable, "-u", "-c", _BOOTSTRAP.format(path=[*search_path]), options]
+        self.active_calls = 0
+        try:
+            self._first = FunctionSubprocess(self._argv, os.environ, has_pipes=False)
+            try:
+                (greeting,) = self._first.receive_first()
+                if "error" in greeting:
+                    raise InvalidSettingsError(greeting["error"])  # noqa: TRY301 - the process must be killed
+            except BaseException:
+                self._first.kill()
+                raise
+        except TaskFailedError as error:
+            raise InvalidSettingsError(f"--app {references[0]}: cannot be imported: {error}") from None
+        self.functions = {name: FunctionTraits(*traits) for name, traits in greeting["functions"].items()}
+        self._sources = KeptSources(greeting["files"])
+        self._next_check_s = 0.0
+        self._changed_file = ""
+
+    @cached_property
+    def processes(self) -> WorkerProcesses:
+        """The processes with this version. They belong to the event loop that first uses them."""
+        return WorkerProcesses(lambda is_isolated: self._start(is_isolated=is_isolated), self._first)
+
+    @property
+    def apps(self) -> list[str]:
+        """The names of the workers."""
+        return [*dict.fromkeys(name.partition(".")[0] for name in self.functions)]
+
+    def find_changed_file(self) -> str:
+        """Return the name of a module's file that has changed since its import. This checks once a second."""
+        now_s = time.monotonic()
+        if not self._changed_file and now_s >= self._next_check_s:
+            self._next_check_s = now_s + _SOURCE_CHECK_INTERVAL_S
+            if file := next(iter(self._sources.list_changed()), ""):
+                self._changed_file = Path(file).name
+                log.warning("module has changed since the worker started; restart the worker", file=file)
+        return self._changed_file
+
+    def kill(self) -> None:
+        """Kill the process of a version that has made no call."""
+        self._first.kill()
+
+    def _start(self, *, is_isolated: bool) -> FunctionSubprocess:
+        # The calls in the shared process may belong to several projects, so output that names no call goes to none.
+        with self._sources.open_changed() as sources:
+            return FunctionSubprocess(self._argv, os.environ, has_pipes=is_isolated, stdin=sources)
+
+
+class AppCode:
+    """The modules of one command's workers. Creating it is like creating a `CodeVersion`.
+
+    Args:
+        references: Each is `MODULE` or `MODULE:WORKER`. The current directory is searched first.
+
+    Attributes:
+        version: The version that gets the new calls.
+    """
+
+    def __init__(self, references: Iterable[str]) -> None:
+        self._references = [*references]
+        self._search_path = [str(Path.cwd()), *sys.path]
+        self.version = CodeVersion(self._references, self._search_path)
+        self._restarting = asyncio.Lock()
+        self._retiring: dict[CodeVersion, asyncio.Task[None]] = {}
+        self._users = 0
+
+    async def __aenter__(self) -> None:
+        self._users += 1
+
+    async def __aexit__(self, *_: object) -> None:
+        """End all processes, unless another worker still uses them."""
+        self._users -= 1
+        if not self._users:
+            versions = [self.version, *self._retiring]
+            for task in self._retiring.values():
+                task.cancel()
+            await asyncio.gather(*(version.processes.stop() for version in versions))
+
+    async def restart(self) -> None:
+        """Import the modules again, for the calls that start afterwards. Running calls end with their own version.
+
+        Raises:
+            InvalidSettingsError: If that fails, or if the modules now name other workers. Nothing has changed then.
+        """
+        async with self._restarting:
+            new = await run_in_thread(CodeVersion, self._references, self._search_path)
+            if changed := {*new.apps} ^ {*self.version.apps}:
+                new.kill()
+                raise InvalidSettingsError(
+                    f"the worker {min(changed)} has been added or removed; stop the command that serves the modules, "
+                    "and start it again"
+                )
+            old, self.version = self.version, new
+            self._retiring[old] = asyncio.create_task(self._retire(old))
+        log.info("restarted the functions", apps=new.apps)
+
+    async def _retire(self, version: CodeVersion) -> None:
+        while version.active_calls:  # noqa: ASYNC110 - an event would cost every call
+            await asyncio.sleep(_RETIREMENT_POLL_S)
+        await version.processes.stop()
+        del self._retiring[version]

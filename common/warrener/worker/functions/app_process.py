@@ -1,0 +1,163 @@
+"""The calls in a process of a worker that the user runs. `warrener.sdk.call_server` makes them.
+
+The process imports the modules, and sends one message with their `functions` and `files`, or with an `error`. Besides
+the common fields, a request has:
+
+    body           the call's `FunctionCallSpec`
+    directory      see `CallFiles.directory`; it is missing for a call from YAML, whose values are all inline JSON
+    pickle_key     see `warrener.sdk.pickling`
+    trusts_caller  whether all pickles among the arguments may be loaded
+    state_keys     see `warrener.sdk.state_encryption`
+    is_item        whether the call is an item of a map
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from warrener.core import system
+from warrener.core.concurrency import get_loop_factory
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.sdk.call_results import capture_copy, encode_result
+from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect
+from warrener.sdk.encoding import (
+    FAILURE_DIR,
+    POSITIONAL_ARGUMENT,
+    VALUES_DIR,
+    SerializationError,
+    drop_hidden_arguments,
+    get_tag,
+)
+from warrener.sdk.exceptions import encode_exception
+from warrener.sdk.job import bind_positional
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
+from warrener.sdk.state_encryption import add_keys
+from warrener.sdk.storage import ValueStore, build_reference
+from warrener.sdk.task_logging import show_own_records
+from warrener.sdk.user_modules import is_user_module
+from warrener.worker import results
+from warrener.worker.functions.kept_sources import import_kept_sources
+from warrener.worker.functions.registry import RegisteredFunction, load_functions
+
+_EXCEPTION_BYTES = MAX_OUTPUT_BYTES // 2
+"""How much of the exception of a call from a client is inline, so that it needs no store."""
+
+
+class _Call(ServedCall):
+    """A call of one of the worker's functions."""
+
+    def __init__(
+        self, channel: Channel, functions: Mapping[str, RegisteredFunction], number: int, request: dict[str, Any]
+    ) -> None:
+        super().__init__(channel, number, request)
+        self._functions = functions
+        self._body: dict[str, Any] = request["body"]
+
+    def load(self) -> Callable[[], Any]:
+        body = self._body
+        if (
+            function := self._functions.get(body["function"])
+        ) is None:  # A module that it has imported late has changed.
+            raise TaskFailedError(FailureCause.REJECTED, f"{body['function']} has been removed; restart the worker")
+        kwargs = self._decode_arguments() if body.get("is_encoded") else body.get("args", {})
+        if body.get("is_encoded") and not body.get("has_json_result"):
+            args: Sequence[Any] = bind_positional(function.call, function.code, kwargs)
+        else:
+            args = kwargs.pop(POSITIONAL_ARGUMENT, ()) if body.get("has_json_result") else ()
+        function.check_arguments(args, kwargs)
+        return partial(function.call, *args, **kwargs)
+
+    def encode_result(self, result: Any) -> Any:
+        body = self._body
+        if body.get("has_json_result") or not body.get("is_encoded"):
+            return self._encode_json(result)
+        store = self._open_store("results")
+        encoder = self._create_encoder(store)
+        try:
+            if "reference" in body:
+                return encode_result(result, encoder, INLINE_ITEM_BYTES if self.request["is_item"] else INLINE_BYTES)
+            # What fits into a report needs no store. The encoder's limit is approximate, and halved for bytes.
+            return encoder.shrink(encoder.encode(result, 2 * MAX_OUTPUT_BYTES, name="result"), MAX_OUTPUT_BYTES)
+        except SerializationError as error:
+            raise TaskFailedError(FailureCause.REJECTED, f"{body['function']}: {error}") from None
+
+    def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
+        failure = results.build_failure_from_error(error, 0.0)
+        answer: dict[str, Any] = {"error": failure.message, "cause": failure.cause, "exit_code": failure.exit_code}
+        answer["blames_host"] = failure.blames_host
+        if "directory" in self.request and isinstance(error, Exception) and not isinstance(error, TaskFailedError):
+            encoder = self._create_encoder(self._open_store(f"results/{FAILURE_DIR}"))
+            limit = INLINE_ITEM_BYTES if "reference" in self._body else _EXCEPTION_BYTES
+            text = results.format_traceback_for_log(failure.message)
+            answer["exception"] = encode_exception(error, text, encoder, limit=limit)
+        return answer, ""  # The worker adds the traceback in the message to the log.
+
+    def _decode_arguments(self) -> dict[str, Any]:
+        request = self.request
+        add_keys(request["state_keys"])
+        decoder = Decoder(
+            self._open_store("support"),
+            may_import=False,
+            pickle_key=request["pickle_key"],
+            trusts_all=request["trusts_caller"],
+        )
+        try:
+            nodes = drop_hidden_arguments(self._body.get("args", {}))
+            return {name: decoder.decode(node) for name, node in nodes.items()}
+        except SerializationError as error:
+            raise TaskFailedError(FailureCause.REJECTED, f"{self._body['function']}: {error}") from None
+
+    def _encode_json(self, result: Any) -> Any:
+        """Return a result as plain JSON. For a call by name, a large one is stored, as is one that looks stored."""
+        may_store = self._body.get("has_json_result")
+        checked = results.build_success(result, 0.0, sys.maxsize if may_store else MAX_OUTPUT_BYTES)
+        if checked.cause is not None:
+            raise TaskFailedError(checked.cause, checked.message)
+        if not may_store or (checked.output_bytes <= MAX_OUTPUT_BYTES and get_tag(checked.output) != "stored"):
+            return checked.output
+        data = json.dumps(checked.output).encode()
+        return build_reference(self._open_store("results").write(lambda file: file.write(data)), "bytes")
+
+    def _open_store(self, name: str) -> ValueStore:
+        return ValueStore(f"{self.request['directory']}/{name}/{VALUES_DIR}")
+
+    def _create_encoder(self, store: ValueStore) -> Encoder:
+        return Encoder(
+            store,
+            capture_path=partial(capture_copy, store),
+            pickle_key=self.request["pickle_key"],
+            secret_key=next(iter(self.request["state_keys"]), None),
+        )
+
+
+def main() -> None:
+    """Serve calls until the worker closes the socket. The first argument is JSON, with the `references` and `argv`."""
+    options = json.loads(sys.argv[1])
+    channel = connect()
+    sys.argv[:] = options["argv"]
+    system.set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
+    # A supervisor may signal all processes of a service. The worker lets the calls end, and then stops this one.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))
+    import_kept_sources()
+    try:
+        functions = load_functions(options["references"])
+    except InvalidSettingsError as error:
+        channel.send({"error": str(error)})
+        sys.exit(1)
+    __import__("logging")
+    show_own_records()
+    modules = {name: one for name, one in [*sys.modules.items()] if is_user_module(one) and hasattr(one, "__file__")}
+    channel.send({
+        "functions": {name: [function.is_async, function.isolate] for name, function in functions.items()},
+        "files": {name: module.__file__ for name, module in modules.items()},
+    })  # fmt: skip
+    CallServer(channel, partial(_Call, channel, functions), get_loop_factory() or asyncio.new_event_loop).serve()
