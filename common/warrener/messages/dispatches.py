@@ -91,7 +91,7 @@ class Dispatch(AttemptScopedModel):
     check_inputs: bool = False
     """Whether the job is traced, and fails if it uses a file that is not among its inputs."""
     isolated: bool = False
-    """Whether the call must run in a separate process, because workers died or hung while running it."""
+    """Whether the call must run in a separate process, because workers died while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
     """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
     first_run: RunIdText | None = None

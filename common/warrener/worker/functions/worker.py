@@ -22,10 +22,7 @@ from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.processes import Answer
 from warrener.worker.functions.subprocesses import ProcessDiedError
 
-_FORCED_ISOLATION_NOTE = (
-    "workers stopped responding during earlier attempts, "
-    "so this attempt ran in its own process; set isolate=True to do that for every call"
-)
+_FORCED_ISOLATION_NOTE = "workers crashed during earlier attempts, so this attempt ran in its own process"
 
 
 def load_apps(references: Sequence[str]) -> list[Worker]:

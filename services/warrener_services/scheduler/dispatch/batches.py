@@ -238,7 +238,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if not claim:
         app = task_queues.get_queue_app(row.task_queue) or ""
         token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
-    isolated = ',"isolated":true' if tick.state.crashes.needs_isolation(row) else ""
+    isolated = ',"isolated":true' if tick.state.crashes.is_isolated_retry(row) else ""
     project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'

@@ -13,8 +13,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
 from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
-from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
-from warrener_services.scheduler.handlers.worker_failures import record_silence
 from warrener_services.scheduler.lifecycle.attempts import expire_if_late, requeue
 from warrener_services.scheduler.lifecycle.reuse import is_still_miss, preload_entries, recall
 from warrener_services.scheduler.lifecycle.sites import (
@@ -147,9 +145,6 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: A
     """Return why a claim must be refused, or None if the worker may take the attempt or already holds it."""
     row = tick.state.attempts.get(claim.task, claim.attempt)
     if row is None:
-        if claim.token is not None and is_task_of_pool(tick, claim.task, worker.pool):
-            # A direct call is claimed soon after it starts, so a late claim suggests that the call blocked its worker.
-            record_silence(tick, claim.ref)
         return "superseded"
     if not _serves_task(worker, row, message):
         tick.state.count_ignored("claim for another task queue or site")

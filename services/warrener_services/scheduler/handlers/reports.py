@@ -34,7 +34,7 @@ from warrener_services.scheduler.dispatch.circuits import handle_target_down, re
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
 from warrener_services.scheduler.handlers.turns import apply_turn
-from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
+from warrener_services.scheduler.handlers.worker_failures import fail_as_poison
 from warrener_services.scheduler.lifecycle.attempts import (
     check_growth_limit,
     count_memory_retries,
@@ -306,9 +306,6 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
         if not before_restore and (row is None or not (granted or has_known_token(tick, row, report))):
             tick.state.count_ignored("report with invalid claim token")
         elif not duplicate:
-            if not granted:
-                # A direct call finishes or is claimed quickly, so a late report suggests that it blocked its worker.
-                record_silence(tick, report.ref)
             running = row is not None and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
             _record_stale_report(
                 tick,

@@ -21,7 +21,7 @@ from warrener_services.scheduler.dispatch.placement_inputs import build_placemen
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.drivers import expire_driver
 from warrener_services.scheduler.handlers.reports import fail_attempt
-from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
+from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempts import (
     cap_to_start_deadline,
     check_next_spec,
@@ -266,7 +266,6 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
     if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row):
         return
     if row.policy.on_lost == "retry" and TaskFlag.SURVIVES_WORKER not in row.flags:
-        record_silence(tick, row.attempt_ref)
         if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)
             tick.attempts.runs_with_losses.add(row.run)

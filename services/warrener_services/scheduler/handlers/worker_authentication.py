@@ -17,7 +17,6 @@ from typing import TypeVar
 from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.errors import ForgedMessageError
-from warrener.core.ids import TaskRef
 from warrener.core.pools import get_worker_pool, parse_pool_user, qualify_worker
 from warrener.db.rows.pools import PoolDirectory
 from warrener.messages.base import AttemptScopedModel, MessageBody
@@ -60,9 +59,3 @@ def remove_foreign_attempts(tick: Tick, body: B) -> B:
                 tick.state.count_ignored("attempt of another pool")
                 body = body.model_copy(update={name: own})
     return body
-
-
-def is_task_of_pool(tick: Tick, task: TaskRef, pool: str) -> bool:
-    """Return whether the latest attempt of an unfinished task was dispatched to the pool."""
-    row = tick.state.find(task)
-    return row is not None and row.pool == pool

@@ -21,10 +21,6 @@ not fail the call, even with a single worker. After ten crashes, the call fails 
 
 If an instance sends another heartbeat, it did not crash, and its crashes are deleted. A broker outage, a frozen worker
 or a network partition therefore never marks a task as poison. A manual retry resets the count.
-
-A function that holds the GIL for longer than its lease makes its worker go silent and then come back. This looks the
-same as a frozen host, so the call is not blamed. After several such silences, the call runs in its own process, which
-keeps the worker responsive. The call then succeeds or reaches its timeout.
 """
 
 from __future__ import annotations
@@ -34,7 +30,7 @@ from datetime import timedelta
 from itertools import islice
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
+from warrener.core.ids import InstanceId, TaskRef, WorkerName
 from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskTransition
@@ -96,16 +92,6 @@ def fail_as_poison(tick: Tick, row: TaskRow, evidence: str = "") -> None:
         f"workers crashed {len(crashes)} times while running this task ({names}); it will not be retried automatically"
     )
     tick.fail(row, FailureCause.POISON, f"{message}; when run in isolation, {evidence}" if evidence else message)
-
-
-def record_silence(tick: Tick, ref: AttemptRef) -> None:
-    """Record that the worker of an unfinished task went silent during an attempt, or reported it too late.
-
-    Each attempt counts only once, because any sender that is allowed to claim could repeat such a report.
-    """
-    row = tick.state.find(ref.task)
-    if row is not None and 0 < ref.attempt <= row.attempt:
-        tick.state.crashes.silences[ref.task].add(ref.attempt)
 
 
 def _can_isolate(tick: Tick, row: TaskRow) -> bool:

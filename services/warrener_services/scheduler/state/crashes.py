@@ -1,8 +1,7 @@
-"""The worker crashes and silences that tasks may have caused. `handlers/worker_failures.py` explains the rules."""
+"""The worker crashes that tasks may have caused. `handlers/worker_failures.py` explains the rules."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
@@ -18,10 +17,6 @@ from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 POISON_CRASH_COUNT = 3
 """The number of worker crashes after which a task is poison."""
 
-
-ISOLATE_AFTER_SILENCES = 5
-"""The number of attempts with silent workers after which a function call runs in its own process."""
-
 PoolInstance = tuple[str, InstanceId]
 """A pool and one of its worker instances. Workers choose their instance IDs, so one pool could use another's."""
 
@@ -32,17 +27,12 @@ def _get_instance(crash: WorkerCrashRow) -> PoolInstance:
 
 @dataclass(slots=True)
 class WorkerCrashesByTask:
-    """The worker crashes and missed heartbeats that each unfinished task may have caused.
-
-    Crashes are stored in the database, but missed heartbeats (`silences`) are not.
-    """
+    """The worker crashes that each unfinished task may have caused. They are stored in the database."""
 
     by_task: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
     """The worker crashes that each task is suspected of causing. No list is empty."""
     instances: set[PoolInstance] = field(default_factory=set)
     """The worker instances with recorded crashes, including crashes that have since been deleted."""
-    silences: dict[TaskRef, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """The numbers of each task's attempts whose workers went silent or reported too late."""
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
         """Load the crashes of the tasks in these shards."""
@@ -69,9 +59,8 @@ class WorkerCrashesByTask:
         changes.revived += sorted(revived)
 
     def forget(self, task: TaskRef) -> None:
-        """Drop the worker crashes and missed heartbeats that were recorded for a task, because it has finished."""
+        """Drop the worker crashes that were recorded for a task, because it has finished."""
         self.by_task.pop(task, None)
-        self.silences.pop(task, None)
 
     def list_tasks(self, instance: PoolInstance) -> set[TaskRef]:
         """Return the tasks that a worker instance held when it crashed."""
@@ -85,18 +74,12 @@ class WorkerCrashesByTask:
         """Return whether a task was involved in so many crashes that it must not share a host with another suspect."""
         return len(self.by_task.get(task, ())) >= SUSPECT_CRASH_COUNT
 
-    def needs_isolation(self, row: TaskRow) -> bool:
-        """Return whether a function call must run in its own process, because its workers crashed or went silent."""
-        if row.kind != TaskKind.CALL or not (self.by_task or self.silences):
-            return False
-        return len(self.silences.get(row.ref, ())) >= ISOLATE_AFTER_SILENCES or self.is_isolated_retry(row)
-
     def is_isolated_retry(self, row: TaskRow) -> bool:
         """Return whether a function call has crashed so many workers that it now runs in a process of its own.
 
         If that process dies too, the call fails permanently.
         """
-        return row.kind == TaskKind.CALL and self.count_instances(row.ref) >= POISON_CRASH_COUNT
+        return bool(self.by_task) and row.kind == TaskKind.CALL and self.count_instances(row.ref) >= POISON_CRASH_COUNT
 
     def _add(self, crash: WorkerCrashRow) -> None:
         self.by_task.setdefault(crash.task, []).append(crash)

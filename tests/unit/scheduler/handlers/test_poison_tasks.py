@@ -20,7 +20,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.messages.heartbeats import EndedWorkerInstance
-from warrener.messages.reports import AttemptClaim, AttemptOutcome
+from warrener.messages.reports import AttemptOutcome
 from warrener_services.gateway.routes.tasks import explain_task
 
 
@@ -147,67 +147,6 @@ def test_worker_restarts_during_long_call_do_not_fail_it(harness: SchedulerHarne
     worker = harness.workers["one"] = FakeWorker("one", instance_id="b10")
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("a"))))
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
-
-
-def miss_heartbeats_and_return(harness: SchedulerHarness, worker: FakeWorker, worker_behavior: str) -> bool:
-    """Have the worker start a call, miss heartbeats past the timeout, and return.
-
-    Returns whether the call was dispatched to run in its own process.
-    """
-    dispatch = harness.last_dispatch("a")
-    if worker_behavior == "claims":
-        harness.grant(worker, dispatch)
-    for _ in range(4):
-        harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() / 3)
-        harness.deliver(harness.workers["witness"].heartbeat())
-    harness.deliver(worker.heartbeat())
-    if worker_behavior == "reports late":
-        harness.deliver(worker.report(dispatch))
-    elif worker_behavior == "claims late":
-        claims = worker.claim(dispatch)
-        harness.deliver(
-            claims.model_copy(update={"claims": [claims.claims[0].model_copy(update={"token": dispatch.token})]})
-        )
-    harness.advance(seconds=1)
-    return dispatch.isolated
-
-
-@pytest.mark.expensive
-@pytest.mark.parametrize("worker_behavior", ["claims", "claims late", "reports late"])
-def test_call_that_makes_its_worker_unresponsive_is_isolated(
-    harness: SchedulerHarness, other_worker: FakeWorker, worker_behavior: str
-) -> None:
-    del other_worker
-    worker, once = FakeWorker("one"), worker_behavior == "claims"
-    harness.add_workers(worker)
-    run = harness.submit({"a": call(once=once)})
-    isolated = [miss_heartbeats_and_return(harness, worker, worker_behavior) for _ in range(8)]
-    assert isolated == sorted(isolated)
-    assert 5 <= isolated.index(True) <= 6
-    dispatch = harness.last_dispatch("a")
-    harness.deliver(
-        worker.report(
-            harness.grant(worker, dispatch) if once else dispatch, AttemptOutcome.FAILED, cause=FailureCause.POISON
-        )
-    )
-    assert (harness.get_task(run).state, harness.get_task(run).cause) == (TaskState.FAILED, FailureCause.EXIT)
-    assert not harness.engine.state.crashes.silences
-
-
-def test_repeated_or_forged_late_claims_do_not_isolate_call(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    """Any worker can repeat a claim, with any token and for attempts that never existed."""
-    run = harness.submit({"a": call()})
-    dispatch = harness.last_dispatch("a")
-    harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
-    harness.deliver(call_worker.heartbeat())
-    for attempt in (dispatch.attempt, *range(dispatch.attempt, dispatch.attempt + 9)):
-        if attempt != harness.get_task(run).attempt:
-            late = AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=attempt, token="0" * 32)
-            harness.deliver(call_worker.claim(dispatch).model_copy(update={"claims": [late]}))
-    harness.dispatches.clear()
-    harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
-    harness.deliver(call_worker.heartbeat())
-    assert not harness.last_dispatch("a").isolated
 
 
 def test_call_that_often_failed_or_went_unclaimed_is_not_isolated(
