@@ -230,6 +230,13 @@ class _ThreadPool:
             self._idle.release()
 
 
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Run a loop for ever. Asyncio stops it when any task raises one of these, although the task has its exception."""
+    while True:
+        with suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
+
+
 class CallServer:
     """Makes the calls that arrive on a channel.
 
@@ -309,7 +316,7 @@ class CallServer:
     def _get_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
             self._loop = self._create_loop()
-            threading.Thread(target=self._loop.run_forever, name="warrener-coroutines", daemon=True).start()
+            threading.Thread(target=_run_loop, args=[self._loop], name="warrener-coroutines", daemon=True).start()
             threading.Thread(target=self._watch_loop, args=[self._loop], name="warrener-probe", daemon=True).start()
         if not self._has_coroutines.is_set():
             self._has_coroutines.set()
