@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -15,12 +15,12 @@ import pytest
 from tests.simulation import executors
 from tests.simulation.loop import SimLoop
 from tests.simulation.trace import Trace
+from tests.support.function_worker import load_app
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from tests.support.worker_harness import FakeScheduler
-from warrener import task
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId
@@ -34,7 +34,6 @@ from warrener.worker.executor import (
     RecoverableExecutor,
     TaskExecutor,
 )
-from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 from warrener.worker.targets import create_provider
 from warrener_services.data_staging.executor import StageExecutor
@@ -102,46 +101,60 @@ def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
     )  # fmt: skip
 
 
-def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
-    running, may_end = threading.Event(), threading.Event()
+APP = """
+import asyncio, time
+from pathlib import Path
+from warrener import task
 
-    @task(worker="tried")
-    def well() -> int:
-        return 7
+running = Path(__file__).with_name("running")
 
-    @task(worker="tried")
-    def fails() -> None:
-        raise ValueError("no")
+@task(worker="tried")
+def well(): return 7
 
-    @task(worker="tried")
-    async def waits() -> None:
-        running.set()
-        try:
-            await asyncio.sleep(600)
-        finally:
-            running.clear()
+@task(worker="tried")
+def fails(): raise ValueError("no")
 
-    @task(worker="tried")
-    def holds() -> None:
-        running.set()
-        may_end.wait(60)
-        running.clear()
+@task(worker="tried")
+async def waits():
+    running.touch()
+    try:
+        await asyncio.sleep(600)
+    finally:
+        running.unlink()
 
-    threads, made = FunctionThreadPool(2), list[FunctionCallExecutor]()
+@task(worker="tried")
+def holds():
+    running.touch()
+    time.sleep(600)
+"""
 
-    def again() -> FunctionCallExecutor:
-        made.append(FunctionCallExecutor(Worker("tried", [well, fails, waits, holds]), threads))
-        return made[-1]
 
-    def end() -> None:
-        may_end.set()
-        for executor in made:
-            executor.close()
-        threads.shutdown()
+@dataclass
+class SharedApp:
+    """A worker for all tests, with the event loop to which its processes belong."""
 
-    names = ("well", "fails", "holds" if blocks else "waits")
-    bodies: list[Spec] = [{"function": f"tried.{name}", "args": {}} for name in names]
-    yield ExecutorTestbed(SiteLayout("here", Path()), again, *bodies, busy=running.is_set, close=end)
+    worker: Worker
+    runner: asyncio.Runner
+    running: Path
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedApp]:
+    directory = tmp_path_factory.mktemp("app")
+    worker = load_app(directory, APP)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        stack = AsyncExitStack()
+        runner.run(stack.enter_async_context(worker.code))
+        yield SharedApp(worker, runner, directory / "running")
+        runner.run(stack.aclose())
+
+
+def calls(app: SharedApp, endless: str) -> Iterator[ExecutorTestbed]:
+    bodies: list[Spec] = [{"function": f"tried.{name}", "args": {}} for name in ("well", "fails", endless)]
+    yield ExecutorTestbed(
+        SiteLayout("here", Path()), lambda: FunctionCallExecutor(app.worker), *bodies, busy=app.running.exists,
+        run=app.runner.run, close=lambda: app.running.unlink(missing_ok=True),
+    )  # fmt: skip
 
 
 def staging(directory: Path) -> Iterator[ExecutorTestbed]:
@@ -199,13 +212,12 @@ def simulated(_directory: Path, *, kind: TaskKind) -> Iterator[ExecutorTestbed]:
 
 TESTBEDS: dict[str, Callable[[Path], Iterator[ExecutorTestbed]]] = {
     "jobs": jobs,
-    "calls": lambda directory: calls(directory, blocks=False),
-    "calls that block": lambda directory: calls(directory, blocks=True),
     "staging": staging,
     "environments": environments,
     "simulated jobs": lambda directory: simulated(directory, kind=TaskKind.JOB),
     "simulated calls": lambda directory: simulated(directory, kind=TaskKind.CALL),
 }
+ENDLESS_FUNCTIONS = {"calls": "waits", "calls that block": "holds"}
 
 
 def _is_alive(pid: int) -> bool:
@@ -215,12 +227,13 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
-@pytest.fixture(params=TESTBEDS)
+@pytest.fixture(params=[*TESTBEDS, *ENDLESS_FUNCTIONS])
 def testbed(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ExecutorTestbed]:
     monkeypatch.setattr(executors.TaskBehavior, "draw", lambda _rng, dispatch: BEHAVIORS[dispatch.body["does"]])
-    for place in TESTBEDS[request.param](tmp_path):
+    endless = ENDLESS_FUNCTIONS.get(request.param)
+    for place in calls(request.getfixturevalue("app"), endless) if endless else TESTBEDS[request.param](tmp_path):
         yield place
         place.close()
 
@@ -247,7 +260,7 @@ def test_task_of_named_project_runs_in_project_directory(testbed: ExecutorTestbe
 
 def test_failing_task_raises_error(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        with pytest.raises((TaskFailedError, ValueError)):  # A function's exception is propagated unchanged.
+        with pytest.raises(TaskFailedError):
             await testbed.make_executor().execute(testbed.assignment(testbed.failing))
 
     testbed.run(scenario())

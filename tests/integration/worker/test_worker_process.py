@@ -14,6 +14,7 @@ from random import Random
 
 import pytest
 
+from tests.support.servers.process import list_descendants
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.spool import list_spooled, tear_journal
 from tests.support.worker_harness import FakeScheduler
@@ -79,24 +80,25 @@ async def run_worker(
         await process.wait()
 
 
-async def dispatch_call(scheduler: FakeScheduler, n: int, function: str, *args: object, once: bool = False) -> None:
+async def dispatch_call(scheduler: FakeScheduler, n: int, function: str, *, once: bool = False, **args: object) -> None:
     made = scheduler.make_dispatch(
-        n, kind=TaskKind.CALL, app="" if once else "app", body={"function": f"app.{function}", "args": list(args)}
+        n, kind=TaskKind.CALL, app="" if once else "app", body={"function": f"app.{function}", "args": args}
     )
     await scheduler.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
 
 
 @pytest.mark.slow
-async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, tmp_path: Path) -> None:
+async def test_sigterm_to_all_processes_stops_worker_after_running_call_finishes(amqp_url: str, tmp_path: Path) -> None:
     async with (
         run_fake_scheduler(amqp_url, tmp_path) as scheduler,
         run_worker(amqp_url, tmp_path, scheduler) as process,
     ):
-        await dispatch_call(scheduler, 0, "double", 21)
+        await dispatch_call(scheduler, 0, "double", x=21)
         assert (await scheduler.next_report()).output == 42
-        await dispatch_call(scheduler, 1, "nap", 2.0)
+        await dispatch_call(scheduler, 1, "nap", s=2.0)
         await scheduler.grant(await scheduler.next_claims())  # The worker claims a direct call after one second.
-        process.send_signal(signal.SIGTERM)
+        for pid in (*list_descendants(process.pid), process.pid):  # As systemd stops a service.
+            os.kill(pid, signal.SIGTERM)
         report = await scheduler.next_report()
         assert (report.output, report.token) == ("rested", scheduler.make_token(report))
         await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
@@ -108,7 +110,7 @@ async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, t
 async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:
         async with run_worker(amqp_url, tmp_path, scheduler, WARRENER_CRASH_AT=point) as process:
-            await dispatch_call(scheduler, 0, "double", 4)
+            await dispatch_call(scheduler, 0, "double", x=4)
             assert await process.wait() == 137
         async with run_worker(amqp_url, tmp_path, scheduler):
             claims = await scheduler.next_claims()
@@ -124,7 +126,7 @@ async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: s
 async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:
         async with run_worker(amqp_url, tmp_path, scheduler, WARRENER_CRASH_AT=point) as process:
-            await dispatch_call(scheduler, 0, "double", 4, once=True)
+            await dispatch_call(scheduler, 0, "double", x=4, once=True)
             await scheduler.grant(await scheduler.next_claims())
             old = scheduler.instance_id
             if point == "worker.receipt-received":
@@ -149,7 +151,7 @@ async def test_result_survives_broker_outage(rabbitmq: RabbitMQNode, amqp_url: s
         run_fake_scheduler(amqp_url, tmp_path) as scheduler,
         run_worker(amqp_url, tmp_path, scheduler) as process,
     ):
-        await dispatch_call(scheduler, 0, "nap", 1.0, once=True)
+        await dispatch_call(scheduler, 0, "nap", s=1.0, once=True)
         await scheduler.grant(await scheduler.next_claims())
         await scheduler.next_heartbeat(lambda heartbeat: bool(heartbeat.attempts))
         rabbitmq.kill()

@@ -34,7 +34,7 @@ def test_plugins_add_workers_and_broken_plugin_is_skipped(
     assert [worker[:2] for worker in _load_plugin_workers(Settings.read(), [])] == [("external", "http-lab")]
     assert "'broken' cannot be imported" in capsys.readouterr().err
     with pytest.raises(InvalidSettingsError, match="http-lab is also the name of an app"):
-        _load_plugin_workers(Settings.read(), [Worker("http-lab", [])])
+        _load_plugin_workers(Settings.read(), [Worker("http-lab", code=None)])  # type: ignore[arg-type]  # Only its name counts.
 
 
 class IncompleteProvider(ExecutorProvider):

@@ -5,27 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import pytest_asyncio
 
-from tests.support.waiting import wait_until, wait_until_sync
-from tests.support.worker_harness import FakeScheduler
+from tests.support.function_worker import AppCaller, serve_app
+from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
-from warrener.fs.site_layout import SiteLayout
-from warrener.worker.executor import AssignedAttempt
-from warrener.worker.functions.registry import list_worker_tasks
-from warrener.worker.functions.thread_pool import FunctionThreadPool
-from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
-pytestmark = pytest.mark.expensive
+pytestmark = [pytest.mark.expensive, pytest.mark.asyncio(loop_scope="module")]
 
 APP = """
 import asyncio, os, signal, subprocess, sys, time
@@ -120,39 +111,13 @@ def keep_running():
     warrener.progress(0.5, "half")
     warrener.progress(0.75, "more")
     return before
-
-@task(worker="apart")
-def keep_running_here(): return keep_running()
-
-@task(worker="apart")
-async def keep_running_async():
-    await asyncio.sleep(0)
-    return keep_running()
 """
 
 
-class Caller:
-    def __init__(self) -> None:
-        worker = Worker("apart", list_worker_tasks(["apart_app"]), ["apart_app"])
-        self.executor = FunctionCallExecutor(worker, FunctionThreadPool(2))
-        self.printed: list[tuple[str, str]] = []
-
-    async def __call__(self, function: str, *, isolated: bool = False, progress: str = "", **args: Any) -> Any:
-        body = {"function": f"apart.{function}", "args": args}
-        dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body, isolated=isolated, progress=progress)
-        log = lambda stream, text: self.printed.append((stream, text))  # noqa: E731
-        self.last = AssignedAttempt(dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, log)
-        return await self.executor.execute(self.last)
-
-
-@pytest_asyncio.fixture
-async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Caller]:
-    (tmp_path / "apart_app.py").write_text(APP)
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.delitem(sys.modules, "apart_app", raising=False)
-    caller = Caller()
-    yield caller
-    caller.executor.close()
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def call(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[AppCaller]:
+    async with serve_app(tmp_path_factory.mktemp("app"), APP) as caller:
+        yield caller
 
 
 def _is_alive(pid: int) -> bool:
@@ -163,60 +128,60 @@ def _is_alive(pid: int) -> bool:
 
 
 @pytest.mark.slow
-async def test_arguments_and_results_are_passed_and_process_is_reused(call: Caller) -> None:
+async def test_arguments_and_results_are_passed_and_process_is_reused(call: AppCaller) -> None:
     first = await call("pid")
     assert first != os.getpid()
     assert await call("adds", a=1) == {"sum": 2}
     assert await call("pid") == first
-    assert await call("here") == os.getpid()
+    assert await call("here") not in (first, os.getpid())
     await call("prints")
-    assert "".join(text for stream, text in call.printed if stream == "stdout") == "out\n"
-    assert "".join(text for stream, text in call.printed if stream == "stderr") == "err\n"
+    assert call.read("stdout") == "out\n"
+    assert call.read("stderr") == "err\n"
 
 
 @pytest.mark.slow
-async def test_large_output_is_split_into_chunks(call: Caller) -> None:
+async def test_large_output_is_split_into_chunks(call: AppCaller) -> None:
     await call("floods")
     assert sum(len(text) for _, text in call.printed) == 200_001
     assert max(len(text) for _, text in call.printed) <= 64 * 1024
 
 
-async def test_output_via_buffer_descriptor_or_child_process_is_logged(call: Caller) -> None:
+async def test_output_via_buffer_descriptor_or_child_process_is_logged(call: AppCaller) -> None:
     await call("speaks_otherwise")
     assert sorted("".join(text for _, text in call.printed).splitlines()) == ["by a child", "by number", "bytes"]
 
 
 @pytest.mark.slow
-async def test_isolated_function_can_read_warrener_settings(call: Caller) -> None:
+async def test_isolated_function_can_read_warrener_settings(call: AppCaller) -> None:
     """The subprocess must not have any environment variable that `Settings` rejects as unknown."""
     assert await call("reads_settings") is True
 
 
-async def test_output_after_call_has_ended_is_discarded(call: Caller) -> None:
+async def test_output_after_call_has_ended_is_discarded(call: AppCaller) -> None:
     await call("leaves_a_talker")
     await asyncio.sleep(0.5)  # There is no event to wait for, because the test checks that nothing arrives.
     assert call.printed == []
 
 
 @pytest.mark.slow
-async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: Caller) -> None:
+async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: AppCaller) -> None:
     await call("closes")
+    assert call.read("stdout") == "the last\n"
     assert await call("alarm") == 0
     await call("prints")
-    assert "".join(text for stream, text in call.printed if stream == "stdout") == "the last\nout\n"
+    assert call.read("stdout") == "out\n"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("function", ["keep_running", "keep_running_here", "keep_running_async"])
-async def test_function_reports_progress_and_reads_progress_of_last_attempt(call: Caller, function: str) -> None:
-    assert await call(function) is None
+async def test_function_reports_progress_and_reads_progress_of_last_attempt(call: AppCaller) -> None:
+    assert await call("keep_running") is None
     assert call.last.progress is not None
     assert (call.last.progress.fraction, call.last.progress.message) == (0.75, "more")
-    assert list(await call(function, progress="0.2500 epoch 1")) == [0.25, "epoch 1"]
+    assert await call.executor.execute(call.assign("keep_running", {}, progress="0.2500 epoch 1")) == [0.25, "epoch 1"]
 
 
 @pytest.mark.slow
-async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
+async def test_process_crash_fails_only_its_own_call(call: AppCaller) -> None:
     for function, code, text in (
         ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "out of memory"),
     ):  # fmt: skip
@@ -224,7 +189,7 @@ async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
             await call(function)
         assert (caught.value.cause, caught.value.exit_code) == (FailureCause.EXIT, code)
     with pytest.raises(TaskFailedError, match="out of memory") as caught:
-        await call("is_killed", isolated=True)
+        await call.executor.execute(call.assign("is_killed", {}, isolated=True))
     assert caught.value.cause is FailureCause.POISON
     for function, text in (("raises", "ValueError: no"), ("leaves", "tried to exit the process")):
         with pytest.raises(TaskFailedError, match=text) as caught:
@@ -233,22 +198,22 @@ async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
 
 
 @pytest.mark.slow
-async def test_call_isolated_by_scheduler_has_note_with_reason(call: Caller) -> None:
-    assert await call("here", isolated=True) != os.getpid()
-    assert "workers stopped responding during earlier attempts" in call.last.failure_note
-    await call("pid", isolated=True)
+async def test_call_isolated_by_scheduler_has_note_with_reason(call: AppCaller) -> None:
+    assert await call("here") != await call.executor.execute(call.assign("here", {}, isolated=True))
+    assert "workers crashed during earlier attempts" in call.last.failure_note
+    await call.executor.execute(call.assign("pid", {}, isolated=True))
     assert call.last.failure_note == ""
 
 
 @pytest.mark.slow
-async def test_exit_is_detected_even_if_forked_child_survives(call: Caller) -> None:
+async def test_exit_is_detected_even_if_forked_child_survives(call: AppCaller) -> None:
     async with asyncio.timeout(30):
         with pytest.raises(TaskFailedError, match="exit code 3"):
             await call("forks_and_exits")
 
 
 @pytest.mark.slow
-async def test_process_that_died_while_idle_is_replaced(call: Caller) -> None:
+async def test_process_that_died_while_idle_is_replaced(call: AppCaller) -> None:
     first = await call("pid")
     os.kill(first, signal.SIGKILL)
     await wait_until(lambda: not _is_alive(first))
@@ -257,7 +222,7 @@ async def test_process_that_died_while_idle_is_replaced(call: Caller) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("function", ["spins", "detaches"])
-async def test_cancel_kills_process_and_its_descendants(call: Caller, function: str, tmp_path: Path) -> None:
+async def test_cancel_kills_process_and_its_descendants(call: AppCaller, function: str, tmp_path: Path) -> None:
     file = tmp_path / "pids"
     task = asyncio.create_task(call(function, file=str(file)))
     await wait_until(lambda: file.exists() and file.read_text())
@@ -269,25 +234,24 @@ async def test_cancel_kills_process_and_its_descendants(call: Caller, function: 
 
 
 @pytest.mark.slow
-async def test_process_with_high_memory_use_is_not_reused(call: Caller) -> None:
+async def test_process_with_high_memory_use_is_not_reused(call: AppCaller) -> None:
     first = await call("pid")
     await call("grows")
     assert await call("pid") != first
 
 
 @pytest.mark.slow
-def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
-    (tmp_path / "apart_app.py").write_text(APP)
+async def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     file = tmp_path / "pids"
     script = f"""
-import asyncio, sys
-sys.path[:0] = {[str(Path(__file__).parents[4]), str(tmp_path)]!r}
-from tests.unit.worker.functions.test_isolated import Caller
-asyncio.run(Caller()("spins", file={str(file)!r}))
+import asyncio, pathlib, sys
+sys.path.insert(0, {str(Path(__file__).parents[4])!r})
+from tests.support.function_worker import AppCaller, load_app
+asyncio.run(AppCaller(load_app(pathlib.Path({str(tmp_path)!r}), {APP!r}))("spins", file={str(file)!r}))
 """
-    worker = subprocess.Popen([sys.executable, "-c", script])
-    wait_until_sync(lambda: file.exists() and file.read_text())
+    worker = await asyncio.create_subprocess_exec(sys.executable, "-c", script)
+    await wait_until(lambda: file.exists() and file.read_text())
     pids = [int(pid) for pid in file.read_text().split()]
     worker.send_signal(signal.SIGKILL)
-    worker.wait()
-    wait_until_sync(lambda: not any(map(_is_alive, pids)))
+    await worker.wait()
+    await wait_until(lambda: not any(map(_is_alive, pids)))
