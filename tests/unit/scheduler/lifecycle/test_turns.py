@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, make_job_worker
+from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.messages.dispatches import ClaimGrant, Dispatch
@@ -348,3 +348,12 @@ def test_call_of_a_worker_is_retried_only_after_a_listed_exception(run: PythonRu
     run.take_turn(new_call("a", call(retries=retries)), wake_at=1)
     run.finish_call("a", AttemptOutcome.FAILED, cause=FailureCause.ERROR, output={"classes": ["own:Error", name]})
     assert run.states["a"] == state
+
+
+def test_calls_of_one_function_share_its_rate_limit(run: PythonRun) -> None:
+    jobs = [new_call(name, job(rate_limit="1/1h")) for name in ("fit", "fit-2", "fit[0]", "plot")]
+    calls = [new_call(name, call(rate_limit="1/1h")) for name in ("fetch", "renamed")]
+    run.take_turn(*jobs, *calls)
+    for _ in range(3):
+        run.harness.advance(seconds=1)
+    assert sorted(run.in_flight) == ["fetch", "fit", "plot"]
