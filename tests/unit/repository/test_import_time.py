@@ -44,11 +44,11 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     ("service", "max_own_modules"),
     [
         ("gateway", 380),
-        ("scheduler", 434),
+        ("scheduler", 435),
         ("gossip", 318),
         ("job_submission", 294),
         ("env_setup", 178),
-        ("data_staging", 223),
+        ("data_staging", 224),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -11,6 +11,7 @@ EXCEPTIONS = {
     "warrener.sdk.job_main": "It is the entry point of function jobs.",
     "warrener.sdk.preload": "It is a part of `job_main`.",
     "warrener.sdk.worker_process": "It is a part of `job_main`.",
+    "warrener.sdk.call_results": "It is a part of `worker_process` and of `app_process`.",
     "warrener.sdk.driver_process": "It is a part of `job_main`.",
     "warrener.sdk.omitted_calls": "It is a part of `driver_process`.",
     "warrener.sdk.function_effects": "It is a part of `driver_process`.",
@@ -23,6 +24,7 @@ EXCEPTIONS = {
     "warrener.db.postgresql_dumps": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",
     "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
+    "warrener.scheduling.dispatch_credit": "It is a pure scheduling rule.",
     "warrener.scheduling.fleet.shard_assignment": "It is a pure scheduling rule.",
 }
 """The modules and packages that stay in the library although they are not shared, each with the reason."""
