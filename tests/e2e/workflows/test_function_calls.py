@@ -88,6 +88,7 @@ import os
 from datetime import date
 from fractions import Fraction
 
+from pydantic import SecretStr
 from warrener import task, workflow
 
 
@@ -112,6 +113,11 @@ def echo_apart(value):
 @task(worker="values")
 def get_pid():
     return os.getpid()
+
+
+@task(worker="values")
+def reverse(secret):
+    return SecretStr(secret.get_secret_value()[::-1])
 
 
 SETTINGS = {"size": 1}
@@ -144,6 +150,8 @@ def flow():
         assert (type(error), error.args) == (RefusedError, ((),))
         assert make(function.submit([b"x" * 600_000] * 3)) == [b"x" * 600_000] * 3
     assert catch(echo, "refuse", "x" * 600_000).args == (("x" * 600_000,),)
+    password = "-".join(["open", "sesame"] * 2)
+    assert reverse(SecretStr(password)).get_secret_value() == password[::-1]
     SETTINGS["size"] = 2
     assert "has changed SETTINGS, but the worker values" in str(catch(get_size))
     return get_pid()
@@ -451,12 +459,22 @@ def test_task_object_takes_and_returns_python_values(client: Client, sums: Any) 
 
 
 @pytest.mark.slow
-def test_workflow_passes_values_of_any_size_to_the_worker_that_the_user_runs(up: UpProcess, tmp_path: Path) -> None:
+def test_workflow_passes_secrets_and_large_values_to_a_named_worker(up: UpProcess, tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(FLOW)
     env = os.environ | {"WARRENER_STATE": str(up.directory / "state")}
     command = [sys.executable, "-c", "import flow; print(flow.flow.run())"]
     done = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, timeout=200, check=True)
     assert int(done.stdout) in list_descendants(up.pid)
+    files = [path for directory in (up.directory, tmp_path) for path in directory.rglob("*") if path.is_file()]
+    assert up.directory / "state/warrener.db" in files
+    assert [path for path in files if re.search(b"open-sesame|emases-nepo", _read_if_present(path))] == []
+
+
+def _read_if_present(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:  # The server is still running.
+        return b""
 
 
 @pytest.mark.slow
