@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 
 APP = """\
 import os
+import threading
 import time
 
 from warrener import task
@@ -30,6 +31,8 @@ from warrener import task
 
 @task(worker="deadly")
 def dies():
+    if threading.current_thread() is not threading.main_thread():  # It is not isolated yet.
+        os.kill(os.getppid(), 9)
     os._exit(3)
 
 
