@@ -38,8 +38,9 @@ class _ActiveCall:
 class CallProcess:
     """A process, and the calls that it is making."""
 
-    def __init__(self, subprocess: FunctionSubprocess) -> None:
+    def __init__(self, subprocess: FunctionSubprocess, *, has_imported: bool = False) -> None:
         self.subprocess = subprocess
+        self.has_imported = has_imported
         self.first_bytes = 0
         self.idle_timer: asyncio.TimerHandle | None = None
         subprocess.log_pipes.redirect_to(self._log_unattributed)
@@ -117,6 +118,7 @@ class CallProcess:
         for waiting in self._calls.values() if "error" in message else ():  # The process could not import the code.
             waiting.assignment.failure_note = message["error"]
         if (call := self._calls.get(message.get("id", -1))) is None:
+            self.has_imported |= "functions" in message
             return
         assignment = call.assignment
         if message.get("progress"):
@@ -158,10 +160,9 @@ class WorkerProcesses:
 
     def __init__(self, start: Callable[[bool], FunctionSubprocess], shared: FunctionSubprocess | None = None) -> None:
         self._start = start
-        self._shared = CallProcess(shared) if shared else None
+        self._shared = CallProcess(shared, has_imported=True) if shared else None
         self._idle: list[CallProcess] = []
         self._all = [self._shared] if self._shared else []
-        self._is_imported = shared is not None
 
     async def call(
         self, assignment: AssignedAttempt, request: dict[str, Any], *, is_async: bool, is_isolated: bool
@@ -180,8 +181,7 @@ class WorkerProcesses:
             return answer
         if self._shared is None or not self._shared.is_usable:
             self._shared = self._add_process(is_isolated=False)
-            self._is_imported = False
-        if self._is_imported:  # Another call may keep the process from starting this one.
+        if self._shared.has_imported:  # Another call may keep the process from starting this one.
             assignment.timeout_start_s = asyncio.get_running_loop().time()
         return await self._shared.call(assignment, request, is_async=is_async)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -510,6 +511,9 @@ async def test_crash_of_the_shared_process_fails_only_the_culprit_and_calls_that
     assert await running[0] == 2
     assert [gate.count_starts() for gate in gates] == [2, 1, 1]
     assert await call("naps") == 2
+    assert call.last.timeout_start_s == math.inf  # The new process had yet to import the module.
+    await call("naps")
+    assert call.last.timeout_start_s < math.inf  # It counts even if another call keeps this one from starting.
 
 
 @pytest.mark.slow
