@@ -11,16 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.function_worker import load_app
 from tests.support.servers.embedded import start_embedded
 from tests.support.waiting import wait_until
-from warrener import AsyncClient, GatewayUnavailableError, task
+from warrener import AsyncClient, GatewayUnavailableError
 from warrener.scheduling import stored_spec
-from warrener.worker.functions.worker import Worker
 
 pytestmark = pytest.mark.slow
 
 ROUNDS = 100
 CONCURRENCY = 5
+APP = 'import warrener\n@warrener.task(worker="memory")\ndef echo(value): return value\n'
 CALL = {"call": {"function": "memory.echo", "args": {"value": "{{ params.value }}"}}}
 JOB = {"argv": ["echo", "{{ params.value }}"]}
 
@@ -42,10 +43,6 @@ def count_objects() -> Counter[str]:
 
 
 async def count_retained_objects(state: Path) -> Counter[str]:
-    @task(worker="memory")
-    def echo(value: int) -> int:
-        return value
-
     async def run_rounds(values: range) -> None:
         for value in values:
             assert await client.call("memory.echo", value=value) == value
@@ -59,7 +56,7 @@ async def count_retained_objects(state: Path) -> Counter[str]:
         return count_objects()
 
     async with (
-        start_embedded(state, slots=CONCURRENCY, apps=[Worker("memory", [echo])], with_gateway=True) as installation,
+        start_embedded(state, slots=CONCURRENCY, apps=[load_app(state, APP)], with_gateway=True) as installation,
         AsyncClient(installation.settings.listen_url, token="") as client,
     ):
         await wait_until(client.get_health, lambda health: health.store, ignore=GatewayUnavailableError)

@@ -7,6 +7,7 @@ import builtins
 import os
 import signal
 import socket
+import threading
 import time
 from pathlib import Path
 
@@ -52,5 +53,7 @@ async def block(n: int, seconds: float) -> int:
 
 @task(worker="load")
 def die() -> None:
-    """Kill the worker process."""
+    """Kill the worker and this process, as a host without memory might. An isolated call kills only itself."""
+    if threading.current_thread() is not threading.main_thread():
+        os.kill(os.getppid(), signal.SIGKILL)
     os.kill(os.getpid(), signal.SIGKILL)
