@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -102,7 +103,13 @@ async def start_gateway(installation: BenchmarkInstallation) -> AsyncIterator[st
     address = installation.settings.listen_url
     async with AsyncExitStack() as stack:
         if installation.fleet is not None:
-            installation.fleet.start("gateway")
+            urls = {
+                "WARRENER_BROKER": installation.settings.broker_url,
+                "WARRENER_STORE": installation.settings.store_url,
+            }
+            installation.fleet.run("gateway", [sys.executable, "-m", "warrener_services.gateway"], **urls)
+            installation.pids.append(installation.fleet.pid("gateway"))
+            stack.callback(installation.pids.pop)
             stack.push_async_callback(asyncio.to_thread, installation.fleet.stop, "gateway")
         else:
             group = await stack.enter_async_context(asyncio.TaskGroup())

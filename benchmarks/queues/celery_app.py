@@ -9,10 +9,9 @@ from celery import Celery
 from celery.worker.request import Request
 
 from benchmarks.queues.counters import CounterWriter
-from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, RESULTS_URL, make_padding
+from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, RESULTS_URL, THREADS, make_padding
 from benchmarks.queues.submitters import Submit, open_threaded_submitter
 
-THREADS = 8
 FILLER = make_padding(79)
 
 counter = CounterWriter(COUNTER_DIR)

@@ -23,8 +23,8 @@ _HELP = """\
 Measure Warrener and other systems in turns on one private RabbitMQ node, with the same durability: durable queues,
 persistent messages, publisher confirms, and acknowledgement after the work. Only Warrener's submissions are not
 persistent, because its client repeats them until they are committed. The tasks do nothing. The other systems send one
-task per message of 360 bytes. Warrener is measured twice, with 100 tasks and with one task per submission. Prints a
-line of JSON for each system, and a Markdown table."""
+task per message of 360 bytes. Warrener is measured with 100 tasks and with one task per submission over AMQP, and
+with its Python client. Prints a line of JSON for each system, and a Markdown table."""
 
 
 def main(args: Sequence[str]) -> int:

@@ -13,6 +13,7 @@ class ComparedSystem:
         command: The command that starts the workers, or nothing for Warrener. Its first item is an executable in the
             compared systems' virtual environment.
         share: Scales the number of tasks in a round, so that a slow system takes about as long as a fast one.
+        threads: How many threads of Celery submit.
     """
 
     name: str
@@ -23,6 +24,7 @@ class ComparedSystem:
     app: str = ""
     results: bool = False
     share: float = 1.0
+    threads: int = 8
 
 
 _CELERY = (
@@ -43,9 +45,27 @@ WARRENER_UNBATCHED = replace(
     settings="the same, but one task per submission like the other systems, and 100 concurrent submissions",
     share=0.6,
 )
+WARRENER_CLIENT = replace(
+    WARRENER,
+    name="warrener-client",
+    title="Warrener, `client.call` from one thread",
+    settings="the same, but through the gateway; each call returns when it is committed, and its result is fetched",
+    share=0.15,
+)
+_CELERY_WITH_RESULTS = ComparedSystem(
+    "celery-postgresql",
+    "Celery",
+    persists="results, in PostgreSQL",
+    settings="the same, but the pool `prefork` with 2: with `threads`, its backend connects for each result",
+    app="celery_app",
+    command=(*_CELERY, "--pool", "prefork", "--concurrency", "2", "--prefetch-multiplier", "64"),
+    results=True,
+    share=0.2,
+)
 SYSTEMS = (
     WARRENER,
     WARRENER_UNBATCHED,
+    WARRENER_CLIENT,
     ComparedSystem(
         "faststream",
         "FastStream",
@@ -87,14 +107,9 @@ SYSTEMS = (
         command=(*_CELERY, "--pool", "threads", "--concurrency", "8", "--prefetch-multiplier", "16"),
         share=0.6,
     ),
-    ComparedSystem(
-        "celery-postgresql",
-        "Celery",
-        persists="results, in PostgreSQL",
-        settings="the same, but the pool `prefork` with 2: with `threads`, its backend connects for each result",
-        app="celery_app",
-        command=(*_CELERY, "--pool", "prefork", "--concurrency", "2", "--prefetch-multiplier", "64"),
-        results=True,
-        share=0.2,
+    _CELERY_WITH_RESULTS,
+    replace(
+        _CELERY_WITH_RESULTS, name="celery-one-thread", title="Celery, from one thread",
+        settings="the same, but one thread submits", share=0.15, threads=1,
     ),
 )  # fmt: skip

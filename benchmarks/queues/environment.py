@@ -9,6 +9,7 @@ BROKER_URL = os.environ["BENCH_BROKER"]
 RESULTS_URL = os.environ.get("BENCH_RESULTS", "")
 """The SQLAlchemy URL of Celery's result backend, or an empty string to store no results."""
 
+THREADS = int(os.environ.get("BENCH_THREADS", "1"))
 COUNTER_DIR = Path(os.environ["BENCH_COUNTER_DIR"])
 BODY_BYTES = 360
 

@@ -22,8 +22,8 @@ class RoundMetrics:
 
 METRIC_NAMES = tuple(field.name for field in fields(RoundMetrics))
 _NOTE = (
-    "The numbers in brackets are ratios to Warrener in the same round. Warrener receives either 100 tasks per"
-    " submission, or one like the other systems. CPU time excludes RabbitMQ and PostgreSQL."
+    "The numbers in brackets are ratios to Warrener in the same round. Its first row has 100 tasks per"
+    " submission, and all others have one. CPU time excludes RabbitMQ and PostgreSQL."
 )
 _DIGITS = {"tasks_per_s": None, "cpu_s_per_1000": 3, "start_p50_ms": 2, "start_p99_ms": 2}
 
