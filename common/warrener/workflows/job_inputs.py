@@ -925,7 +925,7 @@ def suggest_path(directory: Path, name: str) -> str:
     for depth in range(len(parts)):
         prefix = "".join(f"{part}/" for part in parts[:depth])
         rest = "".join(f"/{part}" for part in parts[depth + 1 :])
-        if "*" not in prefix and not any(iter_source_paths(directory, prefix + parts[depth])):
+        if parts[depth] and "*" not in prefix and not any(iter_source_paths(directory, prefix + parts[depth])):
             similar = get_close_matches(parts[depth], _list_directory(directory / prefix)[:_MAX_SUGGESTIONS], n=1)
             return f"; did you mean {prefix + similar[0] + rest!r}?" if similar else ""
     return ""
