@@ -1747,7 +1747,6 @@ components:
           title: On Lost
           type: string
         retried_causes:
-          default: []
           items:
             $ref: '#/components/schemas/FailureCause'
           maxItems: 16
@@ -1804,7 +1803,6 @@ components:
           default: null
           title: Checkpoint Owner
         layers:
-          default: []
           items:
             $ref: '#/components/schemas/Layer'
           maxItems: 4000
@@ -1834,7 +1832,6 @@ components:
           title: Is Cached
           type: boolean
         known_inputs:
-          default: []
           items:
             pattern: ^[0-9a-f]{0,32}$
             type: string
@@ -4431,6 +4428,10 @@ components:
         event_processor:
           default: false
           title: Event Processor
+          type: boolean
+        has_only_runs:
+          default: false
+          title: Has Only Runs
           type: boolean
       required:
       - kind

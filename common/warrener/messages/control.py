@@ -36,6 +36,8 @@ class SchedulerWakeupMessage(MessageBody):
     shards: list[Annotated[int, Field(ge=0, le=MAX_SHARDS - 1)]] = Field(max_length=MAX_SHARDS)
     event_processor: bool = False
     """Whether the new work is from or for the event processor."""
+    has_only_runs: bool = False
+    """Whether the new work is only runs that can start at once, so that no other table has to be read."""
 
 
 _Amount = Annotated[int, Field(ge=0, le=2**50)]

@@ -83,7 +83,7 @@ class Dispatch(AttemptScopedModel):
     lease_s: Seconds = 30.0
     slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
-    retried_causes: list[FailureCause] = Field(default=[], max_length=len(FailureCause))
+    retried_causes: list[FailureCause] = Field(default_factory=list, max_length=len(FailureCause))
     """The causes of an interrupted transfer after which the task is retried, so that its partial files are kept."""
     token: Token | None = None
     is_confined: bool = False
@@ -100,7 +100,7 @@ class Dispatch(AttemptScopedModel):
     """For a job that a workflow function has called, see `NewCall.signature`."""
     checkpoint_owner: tuple[RunIdText, Annotated[int, Field(ge=0, le=MAX_INT32)]] | None = None
     """The task of an earlier run from whose checkpoint the job continues."""
-    layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
+    layers: list[Layer] = Field(default_factory=list, max_length=MAX_LAYERS)
     """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one."""
     history: HistoryPage | None = None
     """For a turn of a driver, the part of its run's history that its worker may not have yet."""
@@ -112,7 +112,7 @@ class Dispatch(AttemptScopedModel):
     """Whether the size and modification time of a large input that is read in place stand for its content."""
     is_cached: bool = False
     """Whether the job's result will be stored in the result cache."""
-    known_inputs: list[ShortDigest] = Field(default=[], max_length=MAX_KNOWN_INPUTS)
+    known_inputs: list[ShortDigest] = Field(default_factory=list, max_length=MAX_KNOWN_INPUTS)
     """The input digests for which the cache has a result. A job with one of them is not started, but reported."""
     touch: TouchRequest | None = None
     """With this, the job is not started."""

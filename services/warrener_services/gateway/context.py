@@ -239,6 +239,7 @@ class GatewayContext:
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _wake_event_processor: bool = False
+    _wakes_for_runs_only: bool = True
     _shards_to_wake: set[int] = field(default_factory=set)
     _wake_requested: asyncio.Event = field(default_factory=asyncio.Event)
     _wake_is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
@@ -361,13 +362,14 @@ class GatewayContext:
             Message(CONTROL_EXCHANGE, topic, body.KIND, encode(body), message_id, durable=False, mandatory=False)
         )
 
-    def wake(self, shards: set[int], *, is_urgent: bool = True) -> None:
+    def wake(self, shards: set[int], *, is_urgent: bool = True, has_only_runs: bool = False) -> None:
         """Queue a message that tells the schedulers of these shards to check the database for new work.
 
         This does not wait. The message may be lost, which is harmless because the schedulers also poll. Unless it is
         urgent, it is batched with later ones if another was sent within the last `_WAKE_BATCHING_S`.
         """
         self._shards_to_wake |= shards
+        self._wakes_for_runs_only &= has_only_runs
         self._wake_requested.set()
         if is_urgent:
             self.flush_wakeups()
@@ -385,7 +387,10 @@ class GatewayContext:
             self._wake_is_urgent.clear()
             shards = sorted(self._shards_to_wake)
             self._shards_to_wake = set()
-            wakeup = SchedulerWakeupMessage(shards=shards, event_processor=self._wake_event_processor)
+            wakeup = SchedulerWakeupMessage(
+                shards=shards, event_processor=self._wake_event_processor, has_only_runs=self._wakes_for_runs_only
+            )
+            self._wakes_for_runs_only = True
             self._wake_event_processor = False
             try:
                 async with asyncio.timeout(_WAKE_TIMEOUT_S):

@@ -106,7 +106,11 @@ async def admit_submission(
         add_audit_project(row.project, [run.id])
     new = {row.shard for row, run in zip(submission.rows, submitted.runs, strict=True) if run.new}
     if new:
-        gateway.wake(new, is_urgent=any(row.priority == MAX_PRIORITY for row in submission.rows))
+        gateway.wake(
+            new,
+            is_urgent=any(row.priority == MAX_PRIORITY for row in submission.rows),
+            has_only_runs=not any(row.not_before or row.expires_at or row.origin for row in submission.rows),
+        )
     if warnings:
         update = {"note": "\n".join(warnings)}
         return SubmitResponse(

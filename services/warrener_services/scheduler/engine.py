@@ -344,6 +344,9 @@ def _handle_wakeup_message(tick: Tick, message: SchedulerWakeupMessage) -> None:
     tick.was_woken = True
     if tick.state.epochs.keys().isdisjoint(message.shards):
         return
+    if message.has_only_runs:
+        tick.should_poll_runs = True
+        return
     tick.should_poll = True  # The sender has already committed its changes.
     if message.event_processor:
         tick.state.events.has_wakeups = True

@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import partial
 
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
@@ -28,9 +30,11 @@ from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_BATCH_RUNS = 1_000
 """The maximum number of runs in a transaction that several submissions share."""
+_RANDOM_KEY_PATTERN = re.compile("[0-9a-f]{20}")
+"""A key that a client has drawn is almost always new, so it is looked up only if the database rejects it."""
 _FAILURE_WINDOW_S = 15.0
 _MAX_ID_LEAD = timedelta(seconds=10)
-_MAX_COMMIT_TRIES = 3
+_MAX_COMMIT_TRIES = 4
 """How often a rejected insert is attempted. Another gateway may have inserted the same key concurrently."""
 
 
@@ -104,7 +108,7 @@ class SubmissionWriter:
     async def _commit(self, batch: Sequence[_PendingSubmission]) -> Sequence[SubmitResponse]:
         for attempt in range(_MAX_COMMIT_TRIES):
             try:
-                return await self._store.apply(lambda tx: _build_changes(tx, batch))
+                return await self._store.apply(partial(_build_changes, batch=batch, is_first_try=not attempt))
             except StoreRejectedError:
                 if attempt == _MAX_COMMIT_TRIES - 1:
                     raise
@@ -117,8 +121,12 @@ def _fail_batch(batch: Sequence[_PendingSubmission], error: Exception) -> None:
             pending.future.set_exception(error)
 
 
-def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tuple[list[SubmitResponse], ChangeSet]:
-    known = tx.runs.get_by_keys([row.run_key for pending in batch for row in pending.submission.rows])
+def _build_changes(
+    tx: Transaction, batch: Sequence[_PendingSubmission], *, is_first_try: bool
+) -> tuple[list[SubmitResponse], ChangeSet]:
+    keys = [row.run_key for pending in batch for row in pending.submission.rows]
+    keys = [one for one in keys if not (is_first_try and _RANDOM_KEY_PATTERN.fullmatch(one.key))]
+    known = tx.runs.get_by_keys(keys) if keys else {}
     new: list[RunRow] = []
     definitions: dict[str, WorkflowDefinitionRow] = {}
     responses: list[SubmitResponse] = []

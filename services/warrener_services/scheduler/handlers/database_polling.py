@@ -107,6 +107,8 @@ def poll_database(tick: Tick) -> None:
     """Process new runs, run commands and due tasks if a poll is due."""
     state = tick.state
     if not tick.should_poll:
+        if tick.should_poll_runs:
+            _poll_new_runs(tick)
         return
     if state.has_new_dead_letters:
         tick.tx.diagnostics.trim_dead_letters(MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES)
@@ -136,6 +138,14 @@ def poll_database(tick: Tick) -> None:
         state.next_poll_at = tick.now  # There may be more work.
     elif any(not run.tasks and state.owns(run.shard) for run in tick.runs.new.values()):
         state.next_poll_at = tick.now  # Runs created in this tick were not yet visible to this poll.
+
+
+def _poll_new_runs(tick: Tick) -> None:
+    """Create the tasks of new runs. What does not fit into this tick is left to a whole poll."""
+    accepted = tick.tx.runs.list_accepted(tick.state.epochs, _PAGE_SIZE)
+    _expand_accepted(tick, accepted, _PAGE_SIZE)
+    if len(accepted) == _PAGE_SIZE or tick.is_full or tick.changes.commands.new:
+        tick.state.schedule_poll(tick.cpu.retry_at or tick.now)
 
 
 def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:

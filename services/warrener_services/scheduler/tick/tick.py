@@ -101,6 +101,8 @@ class Tick:
         """The changes to write to the database. They are complete only in the result of `finalize`."""
         self.should_poll = False
         """Whether this tick polls the database. `SchedulerState.schedule_poll` requests that of a later tick."""
+        self.should_poll_runs = False
+        """Whether the tick reads the new runs, even if it does not poll for anything else."""
         self.was_woken = False
         """Whether another service has announced that it has written to the database."""
         self.activity = TickActivity(now)
