@@ -24,7 +24,7 @@ from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.function_calls import FunctionCallManager
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
-from warrener.client.remote_function import WorkerFunction, prepare_call, prepare_map, split_options
+from warrener.client.remote_function import PreparedCall, WorkerFunction, prepare_call, prepare_map, split_options
 from warrener.client.responses import OVERLOAD_TIMEOUT_S, ConnectError, HttpResponse
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.config.transport_security import create_https_context
@@ -197,6 +197,9 @@ class AsyncClient(CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, Sc
             TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
         return self.calls.map(*prepare_map(function, kwargs))
+
+    async def _store_call(self, call: PreparedCall) -> SubmittedRun:
+        return await self.calls.submit(call)
 
     def _create_call(self, call: AsyncCall) -> AsyncCall:
         return call

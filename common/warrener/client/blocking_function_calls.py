@@ -1,43 +1,50 @@
 """Function calls for the blocking client, which return `concurrent.futures` futures.
 
-An event loop in a background thread makes the calls of all threads, so they share requests in the same way as on
-`AsyncClient`. This loop is independent of any event loop in the application, such as that of a notebook.
+A thread stores its call itself. While it does, an event loop in a background thread stores the calls of the others, so
+that they share requests as on `AsyncClient`. That loop also waits for all results. It is independent of any event loop
+in the application, such as that of a notebook.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent import futures
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from threading import Lock, Thread, current_thread
 from typing import Any
 
 from warrener.client.async_client import AsyncClient
-from warrener.client.remote_function import PreparedCall
-from warrener.core.errors import ClientClosedError
+from warrener.client.remote_function import PreparedCall, RemoteFunction
+from warrener.core.errors import ClientClosedError, UnavailableError
 from warrener.core.json_utils import Json
+
+_SERIES_PAUSE_S = 0.05
+"""Calls that follow each other within this time are a series. Their results are requested together, when it pauses."""
+_MAX_SERIES_S = 0.5
+"""They are also requested after this time, and as soon as the program waits for one."""
 
 
 class CallFuture(futures.Future[Any]):
     """The future of a stored call. Its `id` is for `Client.get_call`."""
 
-    def __init__(self, call: str, source: futures.Future[Any]) -> None:
+    def __init__(self, call: str, on_wait: Callable[[], None]) -> None:
         super().__init__()
         self.id = call
-        self.add_done_callback(lambda _: source.cancel())
-        source.add_done_callback(self._take_outcome)
+        self._on_wait = on_wait
 
-    def _take_outcome(self, source: futures.Future[Any]) -> None:
-        if source.cancelled():
-            self.cancel()
-        if self.set_running_or_notify_cancel():
-            if (error := source.exception()) is None:
-                self.set_result(source.result())
-            else:
-                self.set_exception(error)
+    def result(self, timeout: float | None = None) -> Any:
+        self._on_wait()
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._on_wait()
+        return super().exception(timeout)
 
 
 class FunctionCallThread:
@@ -60,32 +67,91 @@ class FunctionCallThread:
     def _start(self) -> None:
         self._client = self._create_client()
         self._loop = asyncio.new_event_loop()
+        self._storing = Lock()
+        self._unwatched: list[tuple[RemoteFunction, CallFuture]] = []
+        self._last_call_s = 0.0
         self._thread = Thread(target=self._loop.run_forever, name="warrener-calls", daemon=True)
         self._thread.start()
         self._pid = os.getpid()
 
     def call(self, call: PreparedCall) -> CallFuture:
         """Store a call, and return the future of its result."""
-        if current_thread() is self._thread:  # A future's callback cannot wait for this thread.
-            return CallFuture(self._store(call), self._schedule(call))  # The call's key prevents a second run.
-        stored = futures.Future[str]()
-        result = self._schedule(call, stored.set_result)
-        try:
-            futures.wait([stored, result], return_when=futures.FIRST_COMPLETED)
-            if not stored.done():
-                result.result()  # This raises the error of the submission.
-        except BaseException:
-            result.cancel()
-            raise
-        return CallFuture(stored.result(), result)
+        future = CallFuture(self._store_directly(call) or self._store_with_others(call), self._watch_soon)
+        with self._use_loop():
+            self._unwatched.append((call.function, future))
+            now_s = time.monotonic()
+            if len(self._unwatched) == 1:
+                is_series = now_s < self._last_call_s + _SERIES_PAUSE_S
+                self._loop.call_soon_threadsafe(self._watch_after_series, now_s + is_series * _MAX_SERIES_S)
+            self._last_call_s = now_s
+        return future
 
-    def _schedule(self, call: PreparedCall, on_stored: Callable[[str], object] = id) -> futures.Future[Any]:
-        with self._lock:  # A call scheduled after `close` would never complete.
+    def _store_directly(self, call: PreparedCall) -> str | None:
+        """Store a call without the thread, unless another is being stored, or the thread should keep trying."""
+        if current_thread() is self._thread:  # A future's callback cannot wait for this thread.
+            return self._store(call)
+        storing = self._storing
+        if not storing.acquire(blocking=False):
+            return None
+        try:
+            return self._store(call)
+        except UnavailableError:
+            if not self._client.calls.has_connected:
+                raise
+            return None  # The call's key prevents a second run.
+        finally:
+            storing.release()
+
+    def _store_with_others(self, call: PreparedCall) -> str:
+        with self._use_loop():
+            stored = asyncio.run_coroutine_threadsafe(self._client.calls.submit(call), self._loop)
+        try:
+            return stored.result().id
+        finally:
+            stored.cancel()
+
+    @contextmanager
+    def _use_loop(self) -> Iterator[None]:
+        with self._lock:  # What is scheduled after `close` would never complete.
             if self._is_closed:
                 raise ClientClosedError
             if self._pid != os.getpid():
                 self._start()
-            return asyncio.run_coroutine_threadsafe(self._client.calls.call(call, on_stored), self._loop)
+            yield
+
+    def _schedule(self, call: PreparedCall) -> futures.Future[Any]:
+        with self._use_loop():
+            return asyncio.run_coroutine_threadsafe(self._client.calls.call(call), self._loop)
+
+    def _watch_soon(self) -> None:
+        if self._unwatched:
+            with suppress(RuntimeError):  # The loop has just been closed.
+                self._loop.call_soon_threadsafe(self._watch)
+
+    def _watch_after_series(self, deadline_s: float) -> None:
+        if (delay_s := min(deadline_s, self._last_call_s + _SERIES_PAUSE_S) - time.monotonic()) <= 0:
+            self._watch()
+        elif self._unwatched:
+            self._loop.call_later(delay_s, self._watch_after_series, deadline_s)
+
+    def _watch(self) -> None:
+        """Start waiting for the results of the new calls. This runs in the thread."""
+        with self._lock:
+            new, self._unwatched = self._unwatched, []
+        for function, future in new:
+            task = self._client.calls.watch(function, future.id)
+            task.add_done_callback(partial(_take_outcome, future))
+            future.add_done_callback(partial(self._pass_cancellation, task))
+
+    def _pass_cancellation(self, task: asyncio.Task[Any], future: futures.Future[Any]) -> None:
+        if future.cancelled():
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(task.cancel)
+
+    async def _close(self) -> None:
+        self._watch()
+        await asyncio.sleep(0)  # The calls of cancelled futures are cancelled first.
+        await self._client.close()
 
     def map(self, calls: Iterator[PreparedCall], in_flight: int) -> Iterator[Json]:
         """Yield the result of each call in order. Pending calls are cancelled if the iteration stops early."""
@@ -107,7 +173,18 @@ class FunctionCallThread:
             self._is_closed = True
         if self._pid != os.getpid():
             return
-        asyncio.run_coroutine_threadsafe(self._client.close(), self._loop).result()
+        asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+
+
+def _take_outcome(future: futures.Future[Any], task: asyncio.Task[Any]) -> None:
+    if task.cancelled():
+        future.cancel()
+    error = None if task.cancelled() else task.exception()
+    if future.set_running_or_notify_cancel():
+        if error is None:
+            future.set_result(task.result())
+        else:
+            future.set_exception(error)

@@ -29,7 +29,7 @@ from typing import Any
 from warrener.api.runs import MAX_BULK_RUNS, RunResult, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.endpoints.calls import CallApi, read_call_value
-from warrener.client.remote_function import PreparedCall
+from warrener.client.remote_function import PreparedCall, RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, UnavailableError, WarrenerError
@@ -105,7 +105,9 @@ class FunctionCallManager:
         self._poll_tasks: set[asyncio.Task[None]] = set()
         self._runs_to_cancel: list[str] = []
         self._cancel_task: asyncio.Task[None] | None = None
-        self._has_connected = self._closed = False
+        self.has_connected = False
+        """Whether the gateway has responded before, so that it is worth waiting for."""
+        self._closed = False
 
     def start(self, call: PreparedCall) -> asyncio.Task[Any]:
         """Return a task for `call`. From now on, `close` either stores the call or raises its error."""
@@ -133,12 +135,22 @@ class FunctionCallManager:
         assert task is not None
         self._active_calls.add(task)
         try:
-            run = await self._submit(call)
+            run = await self.submit(call)
             on_stored(run.id)
-            result = await self._wait_for_result(run.id)
-            return await read_call_value(self._client, call.function, result)
+            return await self._read_value(call.function, run.id)
         finally:
             self._active_calls.discard(task)
+
+    def watch(self, function: RemoteFunction, run: str) -> asyncio.Task[Any]:
+        """Return a task for the result of a call that has been stored without this manager."""
+        self.has_connected = True
+        task = asyncio.create_task(self._read_value(function, run))
+        self._active_calls.add(task)
+        task.add_done_callback(self._active_calls.discard)
+        return task
+
+    async def _read_value(self, function: RemoteFunction, run: str) -> Any:
+        return await read_call_value(self._client, function, await self._wait_for_result(run))
 
     async def map(self, calls: Iterator[PreparedCall], in_flight: int) -> AsyncIterator[Json]:
         """Yield the result of each call in order. Pending calls are cancelled if the iteration stops early."""
@@ -181,7 +193,7 @@ class FunctionCallManager:
             errors[0].add_note(f"Calls that were not stored when the client was closed: {len(errors):,}")
             raise errors[0]
 
-    async def _submit(self, call: PreparedCall) -> SubmittedRun:
+    async def submit(self, call: PreparedCall) -> SubmittedRun:
         """Submit a run. If the gateway has responded to this client before, retry while it is unavailable."""
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
@@ -190,12 +202,12 @@ class FunctionCallManager:
                     await self._client.upload(call.upload)
                 run = await self._batcher.submit_text(call.function.definition, self._owner, call.run, self._cancel)
             except UnavailableError:
-                if self._has_connected:
+                if self.has_connected:
                     await asyncio.sleep(_RETRY_DELAY_S)
-                if not self._has_connected or self._closed or time.monotonic() > deadline_s:
+                if not self.has_connected or self._closed or time.monotonic() > deadline_s:
                     raise
             else:
-                self._has_connected = True
+                self.has_connected = True
                 return run
 
     # Results
@@ -217,8 +229,9 @@ class FunctionCallManager:
 
     def _schedule_poll(self, runs: Collection[str]) -> None:
         """Schedule a poll for these runs, together with all others added in the same event loop iteration."""
+        if not self._unpolled:
+            asyncio.get_running_loop().call_soon(self._start_polls)
         self._unpolled.update(dict.fromkeys(runs))
-        asyncio.get_running_loop().call_soon(self._start_polls)
 
     def _start_polls(self) -> None:
         while self._unpolled and len(self._poll_tasks) < _MAX_POLLS:

@@ -11,7 +11,7 @@ import pytest
 from tests.support.waiting import wait_until
 from warrener.api.runs import RunResult
 from warrener.client.function_calls import FunctionCallManager
-from warrener.client.remote_function import RemoteFunction
+from warrener.client.remote_function import prepare_call, prepare_map
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import (
@@ -23,7 +23,7 @@ from warrener.core.errors import (
 )
 from warrener.workflows.planning.definition import WorkflowDefinition
 
-ADD = RemoteFunction.create("sums.add")
+ADD = prepare_call("sums.add", (), {}).function
 
 
 class FakeGateway:
@@ -73,7 +73,10 @@ def make_call_manager(gateway: FakeGateway) -> FunctionCallManager:
     async def make_request(what: HttpRequest) -> Any:
         return await gateway(what)
 
-    return FunctionCallManager(make_request, RunSubmissionBatcher(make_request), owner="ada", overload_timeout_s=30)
+    client: Any = None  # It is for large values, and for calls that are stuck.
+    return FunctionCallManager(
+        client, make_request, RunSubmissionBatcher(make_request), owner="ada", overload_timeout_s=30
+    )
 
 
 async def test_concurrent_calls_share_requests() -> None:
@@ -222,13 +225,13 @@ def test_error_for_result_no_longer_in_database_names_run() -> None:
 )
 def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(TypeError, match=message):
-        ADD.zip_arguments(arguments, 1)
+        prepare_map("sums.add", arguments)
 
 
 @pytest.mark.parametrize("name", ["a.b", "images.thumb_nail", "images.Plots._draw_", f"x.{'y' * 128}", "a.__"])
 def test_every_valid_function_name_yields_valid_workflow(name: str) -> None:
     assert (
-        WorkflowDefinition.parse_json(RemoteFunction.create(name, once=True, task={"retries": 2}).definition)
+        WorkflowDefinition.parse_json(prepare_call(name, (), {}, once=True, task={"retries": 2}).function.definition)
         .params["args"]
         .required
     )
@@ -237,4 +240,4 @@ def test_every_valid_function_name_yields_valid_workflow(name: str) -> None:
 @pytest.mark.parametrize("name", ["", "add", ".", "../x", "A B.c"])
 def test_invalid_function_name_is_rejected_with_example(name: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"is not a valid function name.*images\.thumbnail"):
-        WorkflowDefinition.parse_json(RemoteFunction.create(name).definition)
+        WorkflowDefinition.parse_json(prepare_call(name, (), {}).function.definition)
