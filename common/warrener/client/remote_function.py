@@ -140,8 +140,10 @@ class RemoteFunction:
             once: See `Client.submit_call`.
             other_fields: Additional task fields as JSON text, such as `retries` and `timeout`.
         """
+        options = json.loads(other_fields)
         if isinstance(function, str):
-            fields: dict[str, Any] = {"call": {"function": function, "has_json_result": True}}
+            given = [*options, "once"] if once else [*options]
+            fields: dict[str, Any] = {"call": {"function": function, "has_json_result": True, "given_options": given}}
             task = None
         else:
             fields = FieldBuilder(function.settings, values, id).build_call_fields(function.__name__)
@@ -152,7 +154,7 @@ class RemoteFunction:
         workflow = {
             "workflow": sanitize_name(name, "call"),
             "params": {"args": {"type": "object"}},
-            "tasks": {task: {**fields, "call": call, **json.loads(other_fields)}},
+            "tasks": {task: {**fields, "call": call, **options}},
         }
         return cls(name, task, requests.serialize_definition(workflow), isinstance(function, str))
 

@@ -122,12 +122,16 @@ class DecoratedFunction(Generic[P, R_co]):
     def submit_map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> FutureList[R]:
         """Start the calls of `map`, and return a list of futures. A call starts as soon as its own item is ready."""
         this: Any = self
+        this._check_submission("submit_map")  # noqa: SLF001
         futures: FutureList[R] = this._submit_map(*this._copy((_list_items(items), kwargs)))  # noqa: SLF001
         return futures
 
     def _call(self, runner: Runner, request: Request) -> Any:
         is_awaited = self.is_async and runner.is_in_async_function()
         return runner.call_async(request) if is_awaited else runner.call(request)
+
+    def _check_submission(self, method: str) -> None:
+        """Raise `TypeError` if a method that returns futures cannot be used here."""
 
     def _copy(self, arguments: T) -> T:
         """Protect arguments from what the caller does next. Those of a task are encoded at once, and need no copy."""
@@ -172,13 +176,16 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         Raises:
             TypeError: Outside a workflow, if the task has a `worker`, because the call could be meant for that.
         """
+        self._check_submission("submit")
+        return super().submit(*args, **kwargs)
+
+    def _check_submission(self, method: str) -> None:
         if self.settings.get("worker") and find_runner() is None:
             name = self.__name__
             raise _build_error(
-                f"{name}.submit is for workflows; write {name}.delay(…) to send the call to its worker, or {name}(…) "
+                f"{name}.{method} is for workflows; write {name}.delay(…) to send a call to its worker, or {name}(…) "
                 "to make it in this process"
             )
-        return super().submit(*args, **kwargs)
 
     def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Store a call for the task's `worker`, and return its `Call`, as `Client().submit_call` does.

@@ -82,6 +82,11 @@ def breaks(how: str):
 @warrener.task(worker="sums", name="fetch", rate_limit="1/1h", limits="host:{host}", priority=7)
 def limited(host: str):
     return host
+
+
+@warrener.task(worker="sums", once=True, on_lost="fail")
+def charge():
+    return "charged"
 """
 FLOW = """\
 import os
@@ -266,8 +271,6 @@ def test_call_raises_if_it_cannot_be_stored(client: Client, sums: Any, tmp_path:
         client.call(sums.add, b=1)
     with pytest.raises(ValueError, match="the argument a is a secret"):
         client.call(sums.add, SecretStr("password"))
-    with pytest.raises(TypeError, match=r"write add.delay\(…\) to send the call to its worker"):
-        sums.add.submit(1)
 
 
 @pytest.mark.parametrize("size", [70_000, 900_000])
@@ -297,6 +300,23 @@ def test_options_of_the_decorator_apply_and_an_administrator_overrides_the_rate(
     }
     client.apply({"limits": {"project:default:rate:sums.limited": {"rate": "100/1s"}}})
     assert second.result(60) == "a"
+
+
+def test_call_by_name_cannot_evade_the_options_that_protect_a_function(client: Client) -> None:
+    with pytest.raises(TaskFailedError, match="has once=True, on_lost='fail', which a call by name does not get"):
+        client.call("sums.charge").result(60)
+    with pytest.raises(TaskFailedError, match="has on_lost='fail', which"):
+        client.call("sums.charge", once=True).result(60)
+    with pytest.raises(TaskFailedError, match=r"has rate_limit='1/1h', limits='host:\{host\}', which"):
+        client.call("sums.limited", "b").result(60)
+    assert client.call("sums.charge", once=True, task={"on_lost": "fail"}).result(60) == "charged"
+
+
+def test_futures_of_a_named_worker_need_a_workflow(sums: Any) -> None:
+    with pytest.raises(TypeError, match=r"add\.submit is for workflows; write add\.delay"):
+        sums.add.submit(1)
+    with pytest.raises(TypeError, match=r"add\.submit_map is for workflows"):
+        sums.add.submit_map([1])
 
 
 def test_state_says_that_no_worker_has_the_name(client: Client) -> None:

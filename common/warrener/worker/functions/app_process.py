@@ -63,15 +63,16 @@ class _Call(ServedCall):
 
     def load(self) -> Callable[[], Any]:
         body = self._body
-        if (
-            function := self._functions.get(body["function"])
-        ) is None:  # A module that it has imported late has changed.
+        function = self._functions.get(body["function"])
+        if function is None:  # A module that it has imported late has changed.
             raise TaskFailedError(FailureCause.REJECTED, f"{body['function']} has been removed; restart the worker")
         kwargs = self._decode_arguments() if body.get("is_encoded") else body.get("args", {})
-        if body.get("is_encoded") and not body.get("has_json_result"):
-            args: Sequence[Any] = bind_positional(function.call, function.code, kwargs)
-        else:
-            args = kwargs.pop(POSITIONAL_ARGUMENT, ()) if body.get("has_json_result") else ()
+        args: Sequence[Any] = ()
+        if body.get("has_json_result"):
+            function.check_options(body.get("given_options", ()))
+            args = kwargs.pop(POSITIONAL_ARGUMENT, ())
+        elif body.get("is_encoded"):
+            args = bind_positional(function.call, function.code, kwargs)
         function.check_arguments(args, kwargs)
         return partial(function.call, *args, **kwargs)
 

@@ -18,6 +18,8 @@ from warrener.core.ids import NAME_RULE, is_valid_name, sanitize_name
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.signatures import read_signature
 
+_PROTECTIVE_OPTIONS = ("once", "on_lost", "rate_limit", "limits")
+
 
 class RegisteredFunction:
     """A function of a worker."""
@@ -27,6 +29,10 @@ class RegisteredFunction:
         self.call = task.function
         self.isolate = bool(task.settings.get("isolate"))
         self.is_async = task.is_async
+        options: Mapping[str, Any] = task.settings
+        self._protections = {
+            name: options[name] for name in _PROTECTIVE_OPTIONS if options.get(name) not in (None, False, "retry")
+        }
         self.signature = read_signature(self.call)
         self.code = inspect.unwrap(self.call).__code__
         named = [
@@ -34,6 +40,15 @@ class RegisteredFunction:
         ]
         self._keywords = frozenset(one.name for one in named if one.kind is not one.POSITIONAL_ONLY)
         self._required = frozenset(one.name for one in named if one.default is one.empty)
+
+    def check_options(self, given: Sequence[str]) -> None:
+        """Raise `TaskFailedError` if a call by name would evade an option that protects the function's effects."""
+        if missing := [f"{name}={value!r}" for name, value in self._protections.items() if name not in given]:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{self.name} has {', '.join(missing)}, which a call by name does not get; pass the task instead "
+                "of its name, or repeat the options in the call: once as once=True, and the others in task={…}",
+            )
 
     def check_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Raise `TaskFailedError` unless the names and the number of some arguments fit. Their types do not count."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import difflib
 import math
+from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.system import count_cpus
 from warrener.core.task_kinds import TaskKind
@@ -23,6 +25,7 @@ from warrener.worker.functions.processes import Answer
 from warrener.worker.functions.subprocesses import ProcessDiedError
 
 _FORCED_ISOLATION_NOTE = "workers crashed during earlier attempts, so this attempt ran in its own process"
+_MAX_REMEMBERED_TASKS = 1_000
 
 
 def load_apps(references: Sequence[str]) -> list[Worker]:
@@ -83,6 +86,7 @@ class FunctionCallExecutor:
         self._stores = stores
         self._trusts_callers = trusts_callers
         self._suspects = asyncio.Semaphore(count_cpus())
+        self._lost_in_crash: deque[TaskRef] = deque(maxlen=_MAX_REMEMBERED_TASKS)
 
     async def restart(self) -> list[str]:
         await self._worker.code.restart()
@@ -134,7 +138,8 @@ class FunctionCallExecutor:
     async def _call(self, assignment: AssignedAttempt, version: CodeVersion, request: dict[str, Any]) -> Json:
         dispatch = assignment.dispatch
         is_async, isolate = version.functions[dispatch.body["function"]]
-        is_isolated = isolate or dispatch.isolated
+        is_suspect = dispatch.attempt > 1 and dispatch.task in self._lost_in_crash
+        is_isolated = isolate or dispatch.isolated or is_suspect
         if is_isolated and not isolate:
             assignment.failure_note = _FORCED_ISOLATION_NOTE
         try:
@@ -163,6 +168,7 @@ class FunctionCallExecutor:
         """Repeat a call in a process of its own, so that only the one that has crashed the shared process fails."""
         dispatch = assignment.dispatch
         if dispatch.body.get("once") or dispatch.on_lost != "retry":
+            self._lost_in_crash.append(dispatch.task)
             raise TaskFailedError(FailureCause.LOST, f"{crash}; all calls of its worker share that process")
         assignment.log("stderr", f"warning: {crash}; the call starts again, in a process of its own\n")
         assignment.timeout_start_s = math.inf

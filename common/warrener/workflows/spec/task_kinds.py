@@ -986,6 +986,8 @@ class FunctionCallSpec(TaskKindSpec):
     """Whether the arguments and the result are Python values in the form of `warrener.sdk.encoding`."""
     has_json_result: SkipJsonSchema[bool] = False
     """Whether a client has called it by name. Its result is plain JSON, or a reference to that if it is large."""
+    given_options: SkipJsonSchema[tuple[str, ...]] = ()
+    """The options that a call by name has set. It cannot see those of the decorator."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """See `JobSpec.fingerprint`."""
     # The remaining fields belong to the calls of a workflow function, and let its run start the worker itself.

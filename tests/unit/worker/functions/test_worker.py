@@ -487,6 +487,17 @@ async def test_function_that_holds_the_interpreter_lock_keeps_its_lease_and_reac
 # ── crashes and edits ────────────────────────────────────────────────────────────────────────────────────────────
 
 
+async def test_call_with_once_crashes_the_shared_process_only_once(call: AppCaller) -> None:
+    first = call.assign("crashes", {}, body={"once": True})
+    with pytest.raises(TaskFailedError, match="all calls of its worker share that process"):
+        await call.executor.execute(first)
+    second = call.assign("crashes", {})
+    second.dispatch = first.dispatch.model_copy(update={"attempt": 2})
+    with pytest.raises(TaskFailedError) as caught:
+        await call.executor.execute(second)
+    assert (caught.value.cause, caught.value.exit_code) == (FailureCause.EXIT, 3)
+
+
 async def test_crash_of_the_shared_process_fails_only_the_culprit_and_calls_that_must_not_be_repeated(
     call: AppCaller, tmp_path: Path
 ) -> None:
