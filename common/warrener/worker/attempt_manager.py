@@ -62,7 +62,7 @@ _RECENT_ATTEMPT_BUCKETS = 512
 
 
 class RecentAttemptSet:
-    """A bounded set of recently started attempts.
+    """A bounded set of recent attempts.
 
     It has two generations. The older one is dropped when the newer one is full or ten minutes old. Each is a hash table
     whose buckets are concatenated references. An attempt takes about 25 bytes in it, instead of 200 bytes in a `set`.
@@ -172,6 +172,8 @@ class AttemptManager:
         self._pending_claims: dict[AttemptRef, Literal["cancelled", "revoked"] | None] = {}
         """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
         self._recently_started = RecentAttemptSet()
+        self._cancelled = RecentAttemptSet()
+        """Attempts that were cancelled before they started here. They need a claim, which the scheduler refuses."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._claiming_tasks: set[asyncio.Future[Any]] = set()
         self._long_call_poll_scheduled = False
@@ -181,7 +183,7 @@ class AttemptManager:
     def start_pending(self) -> None:
         """Start as many pending dispatches as fit into the free slots."""
         while item := self._slots.take_next(self._handle_duplicate):
-            if is_direct(item):
+            if is_direct(item) and item.ref not in self._cancelled:
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
                 claim = item.batch.prefetched_claims.pop(item.ref, None) or self._claim_with_batch(item)
@@ -506,6 +508,8 @@ class AttemptManager:
         if stop.ref in self._pending_claims:
             self._pending_claims[stop.ref] = stop.reason
         attempt = self._active.get(stop.ref)
+        if attempt is None and stop.reason == "cancelled":
+            self._cancelled.add(stop.ref, self._clock.uptime_s())
         if attempt is None or attempt.finished or (stop.reason == "revoked" and not attempt.claimed):
             return
         log.info("stopping an attempt", attempt=str(stop.ref), reason=stop.reason)

@@ -60,6 +60,7 @@ class DispatchConsumer:
         self._attempts = attempts
         self._queue_lost_callback = on_queue_lost
         self._identity = instance.identity
+        self._started_at = instance.clock.now()
         pool = self._identity.pool
         task_queues = self._identity.task_queues
         self._task_queues = {topology.get_dispatch_queue(name, pool).name: name for name in task_queues}
@@ -181,6 +182,8 @@ class DispatchConsumer:
 
     def _is_direct(self, delivery: BrokerDelivery, message: DispatchBatch) -> bool:
         if message.claim or delivery.redelivered or delivery.headers.get(CLAIM_HEADER) == "1":
+            return False
+        if message.issued_at < self._started_at:  # This worker may have missed its cancellation.
             return False
         now = self._instance.clock.now()
         is_expired = message.expires_at is None or now >= message.expires_at

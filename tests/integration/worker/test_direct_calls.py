@@ -236,3 +236,28 @@ async def run_call_past_timeout(*, took_s: float) -> tuple[AttemptOutcome, Failu
         )
         (report,) = (await scheduler.next_reports()).reports
         return report.outcome, report.cause, report.output
+
+
+@virtual_time
+async def test_direct_call_from_before_the_start_of_the_worker_is_claimed() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
+    async with WorkerHarness(scheduler, executor, SITE):
+        dispatch = scheduler.make_dispatch(kind=TaskKind.CALL, app="app")
+        issued_at = EPOCH - timedelta(seconds=1)
+        await scheduler.send_dispatches(dispatch, task_queue="call.app", claim=False, issued_at=issued_at)
+        assert [claim.n for claim in (await scheduler.next_claims()).claims] == [0]
+    assert not executor.started
+
+
+@virtual_time
+async def test_cancelled_call_of_a_started_batch_is_claimed_instead_of_started() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
+    executor.actions[0] = run_forever
+    async with WorkerHarness(scheduler, executor, SITE, slots=1):
+        running, waiting = (scheduler.make_dispatch(n, kind=TaskKind.CALL, app="app") for n in range(2))
+        await scheduler.send_dispatches(running, waiting, task_queue="call.app", claim=False)
+        await executor.wait_until(lambda: bool(executor.started))
+        await scheduler.stop(waiting, "cancelled")
+        await scheduler.stop(running, "cancelled")
+        assert [claim.n for claim in (await scheduler.next_claims()).claims] == [1]
+    assert [ref.n for ref in executor.started] == [0]

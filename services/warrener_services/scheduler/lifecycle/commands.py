@@ -206,5 +206,8 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     tick.transition(row, TaskTransition.CANCEL, due_at=due_at, message=reason)
     if row.instance_id is not None:
         tick.outbox.stop(row, "cancelled")
-    elif not direct:  # The task cannot start any more, because its claim will be refused.
+    elif direct:  # Any worker of its queue may have it, or get it next.
+        for worker in tick.state.fleet.list_known(row.pool_queue):
+            tick.outbox.stop_at(worker.name, worker.instance_id, row, "cancelled")
+    else:  # The task cannot start any more, because its claim will be refused.
         tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

@@ -125,10 +125,13 @@ class TickOutbox:
 
     def stop(self, row: TaskRow, reason: str) -> None:
         """Tell the worker that holds a task's attempt, if any, to stop it."""
-        if row.worker is None or row.instance_id is None:
-            return
+        if row.worker is not None and row.instance_id is not None:
+            self.stop_at(row.worker, row.instance_id, row, reason)
+
+    def stop_at(self, worker: str, instance_id: str, row: TaskRow, reason: str) -> None:
+        """Tell a worker to stop a task's attempt, and not to start it without a claim."""
         stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
-        self.get_replies(row.worker, row.instance_id).stops.append(stop)
+        self.get_replies(worker, instance_id).stops.append(stop)
 
     def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptScopedModel]) -> None:
         self.get_replies(worker, instance_id).extensions.append(LeaseExtension(seq=seq, attempts=attempts))

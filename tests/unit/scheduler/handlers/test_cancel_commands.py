@@ -154,6 +154,7 @@ def test_direct_call_that_does_not_report_is_cancelled(
     if crashed:
         harness.crash()
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
+    assert crashed or [(stop.run, stop.reason) for stop in call_worker.stops] == [(run, "cancelled")]
     harness.advance(seconds=6)
     assert harness.get_run(run).state == RunState.CANCELLED
 
