@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
@@ -15,10 +16,9 @@ from typing import NamedTuple
 import structlog
 
 from warrener.core.errors import InvalidSettingsError, TaskFailedError
-from warrener.fs.threads import run_in_thread
 from warrener.worker.functions.kept_sources import KeptSources
 from warrener.worker.functions.processes import WorkerProcesses
-from warrener.worker.functions.subprocesses import FunctionSubprocess
+from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 
 log = structlog.get_logger("warrener.worker")
 
@@ -35,35 +35,39 @@ class FunctionTraits(NamedTuple):
 
 
 class CodeVersion:
-    """One import of some modules. Creating it blocks until a process has imported them.
+    """One import of some modules. Creating it starts a process, or raises `InvalidSettingsError`.
 
     Attributes:
-        functions: The functions, as `app.function`.
+        functions: The functions, as `app.function`, after `wait_for_import`.
         active_calls: How many calls are using this version.
-
-    Raises:
-        InvalidSettingsError: If a module cannot be imported, or has no task with the option `worker`.
     """
 
     def __init__(self, references: Sequence[str], search_path: Sequence[str]) -> None:
         options = json.dumps({"references": references, "argv": sys.argv})
         self._argv = [sys.executable, "-u", "-c", _BOOTSTRAP.format(path=[*search_path]), options]
+        self._failure = f"--app {references[0]}: cannot be imported"
         self.active_calls = 0
-        try:
-            self._first = FunctionSubprocess(self._argv, os.environ, has_pipes=False)
-            try:
-                (greeting,) = self._first.receive_first()
-                if "error" in greeting:
-                    raise InvalidSettingsError(greeting["error"])  # noqa: TRY301 - the process must be killed
-            except BaseException:
-                self._first.kill()
-                raise
-        except TaskFailedError as error:
-            raise InvalidSettingsError(f"--app {references[0]}: cannot be imported: {error}") from None
-        self.functions = {name: FunctionTraits(*traits) for name, traits in greeting["functions"].items()}
-        self._sources = KeptSources(greeting["files"])
         self._next_check_s = 0.0
         self._changed_file = ""
+        try:
+            self._first = FunctionSubprocess(self._argv, os.environ, has_pipes=False)
+        except TaskFailedError as error:
+            raise InvalidSettingsError(f"{self._failure}: {error}") from None
+
+    def wait_for_import(self) -> None:
+        """Block until the process has imported the modules.
+
+        Raises:
+            InvalidSettingsError: If a module cannot be imported, or has no task with the option `worker`.
+        """
+        try:
+            (greeting,) = self._first.receive_first()
+        except ProcessDiedError as error:
+            raise InvalidSettingsError(f"{self._failure}: its process ended with exit code {error.exit_code}") from None
+        if "error" in greeting:
+            raise InvalidSettingsError(greeting["error"])
+        self.functions = {name: FunctionTraits(*traits) for name, traits in greeting["functions"].items()}
+        self._sources = KeptSources(greeting["files"])
 
     @cached_property
     def processes(self) -> WorkerProcesses:
@@ -96,7 +100,7 @@ class CodeVersion:
 
 
 class AppCode:
-    """The modules of one command's workers. Creating it is like creating a `CodeVersion`.
+    """The modules of one command's workers. Creating it blocks like `CodeVersion.wait_for_import`.
 
     Args:
         references: Each is `MODULE` or `MODULE:WORKER`. The current directory is searched first.
@@ -109,7 +113,11 @@ class AppCode:
         self._references = [*references]
         self._search_path = [str(Path.cwd()), *sys.path]
         self.version = CodeVersion(self._references, self._search_path)
-        self._restarting = asyncio.Lock()
+        with ExitStack() as undo:
+            undo.callback(self.version.kill)
+            self.version.wait_for_import()
+            undo.pop_all()
+        self._newest = self.version
         self._retiring: dict[CodeVersion, asyncio.Task[None]] = {}
         self._users = 0
 
@@ -131,16 +139,26 @@ class AppCode:
         Raises:
             InvalidSettingsError: If that fails, or if the modules now name other workers. Nothing has changed then.
         """
-        async with self._restarting:
-            new = await run_in_thread(CodeVersion, self._references, self._search_path)
+        if self._newest is not self.version:  # Its import may never end.
+            self._newest.kill()
+        new = self._newest = CodeVersion(self._references, self._search_path)
+        with ExitStack() as undo:
+            undo.callback(new.kill)
+            try:
+                await asyncio.to_thread(new.wait_for_import)
+            except InvalidSettingsError:
+                if new is self._newest:
+                    raise
+            if new is not self._newest:
+                raise InvalidSettingsError("a later restart has replaced this one")
             if changed := {*new.apps} ^ {*self.version.apps}:
-                new.kill()
                 raise InvalidSettingsError(
                     f"the worker {min(changed)} has been added or removed; stop the command that serves the modules, "
                     "and start it again"
                 )
-            old, self.version = self.version, new
-            self._retiring[old] = asyncio.create_task(self._retire(old))
+            undo.pop_all()
+        old, self.version = self.version, new
+        self._retiring[old] = asyncio.create_task(self._retire(old))
         log.info("restarted the functions", apps=new.apps)
 
     async def _retire(self, version: CodeVersion) -> None:

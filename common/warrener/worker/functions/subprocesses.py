@@ -66,7 +66,7 @@ class FunctionSubprocess:
             own_ends.callback(self.log_pipes.close)
             try:
                 self._socket, child_socket = socket.socketpair()
-                own_ends.callback(self._close_socket)
+                own_ends.enter_context(self._socket)
                 child_ends.enter_context(child_socket)
                 liveness_fd, own_end = os.pipe()
                 own_ends.enter_context(close_on_fork(own_end))
@@ -102,7 +102,7 @@ class FunctionSubprocess:
 
     def receive_first(self) -> list[dict[str, Any]]:
         """Block until a process that then waits for a request has sent a line, or raise `ProcessDiedError`."""
-        with suppress(ConnectionError), self._socket.makefile("rb") as lines:
+        with suppress(OSError), self._socket.makefile("rb") as lines:
             if (line := lines.readline()).endswith(b"\n"):
                 return list(json.loads(line))
         with suppress(subprocess.TimeoutExpired):
@@ -110,8 +110,11 @@ class FunctionSubprocess:
         raise ProcessDiedError(self._process.poll())
 
     async def connect(self) -> None:
-        """Prepare for `send` and `receive`."""
-        self._reader, self._writer = await asyncio.open_connection(sock=self._socket, limit=_MAX_MESSAGE_BYTES)
+        """Prepare for `send` and `receive`, or raise `ProcessDiedError`."""
+        if self._is_killed:
+            raise ProcessDiedError(None)
+        # The event loop gets its own descriptor, because uvloop aborts if `kill` closes one that it is connecting.
+        self._reader, self._writer = await asyncio.open_connection(sock=self._socket.dup(), limit=_MAX_MESSAGE_BYTES)
 
     def send(self, messages: Sequence[Mapping[str, Any]]) -> None:
         """Send some messages. If the process has ended, `receive` says so."""
@@ -145,6 +148,8 @@ class FunctionSubprocess:
 
     def kill(self) -> None:
         """Kill the process and all of its descendants."""
+        if self._writer is not None:
+            self._writer.close()
         if self._is_killed:
             return
         self._is_killed = True
@@ -153,9 +158,6 @@ class FunctionSubprocess:
         self._own_ends.close()
         with suppress(RuntimeError):  # If no thread can be started, Python reaps the process later.
             threading.Thread(target=self._reap, name="warrener-reaper", daemon=True).start()
-
-    def _close_socket(self) -> None:
-        (self._writer or self._socket).close()
 
     def _reap(self) -> None:
         """Wait for the process to exit, and kill the descendants that have left its group.
