@@ -64,11 +64,12 @@ _RECORD_BYTES = 1024
 
 ServerMode = Literal["up", "embedded"]
 """`up` runs in the foreground until it is stopped. An embedded server runs in the background, and exits when idle."""
-StopCondition = Literal["unused", "idle", "detached"]
+StopCondition = Literal["unused", "idle", "only_calls", "detached"]
 """When a server grants a request to stop.
 
-`idle` means that nothing needs its scheduler, and `unused` that it has no other client either. With `detached`, it also
-gives up its detached runs. That is the only request that `warrener up` grants.
+`idle` means that nothing needs its scheduler, and `unused` that it has no other client either. `only_calls` also
+allows unfinished calls, which wait for the workers of `warrener up --app`. With `detached`, it gives up its detached
+runs. That is the only request that `warrener up` grants.
 """
 
 

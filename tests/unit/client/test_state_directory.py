@@ -124,11 +124,14 @@ async def serve(claim: states.ServerClaim, state: Path, unfinished: set[str]) ->
     async def has_work_left() -> bool:
         return bool(unfinished)
 
+    async def has_only_calls() -> bool:
+        return not unfinished
+
     async def alternate() -> None:
         while slots := await control.wait_for_work(math.inf, {"slots": 0}):
-            await control.wait_until_done(has_unfinished, {"slots": slots})
+            await control.wait_until_done(has_unfinished, has_only_calls, {"slots": slots})
             while await control.wait_with_idle_services(has_work_left, math.inf, {"slots": 0}) == slots:
-                await control.wait_until_done(has_unfinished, {"slots": slots})
+                await control.wait_until_done(has_unfinished, has_only_calls, {"slots": slots})
         for client in control._clients:
             client.socket.shutdown(socket.SHUT_RDWR)
 

@@ -348,6 +348,12 @@ class RunQueries(BaseQueries):
         unfinished = select(runs.c.id).where(runs.c.finished_at.is_(None))
         return bool(self._connection.scalar(select(or_(unfinished.exists(), select(run_commands.c.run).exists()))))
 
+    def has_unfinished_besides_calls(self) -> bool:
+        """Return whether any task is unfinished that is not the call of a function on a user's own worker."""
+        is_open = tasks.c.state.not_in(sorted(FINAL_TASK_STATES)) & (tasks.c.kind != TaskKind.CALL)
+        has_other = exists().where(tasks.c.run == runs.c.id, is_open)
+        return bool(self._connection.scalar(select(exists().where(runs.c.finished_at.is_(None), has_other))))
+
     def list_active_targets(self) -> set[str]:
         """Return the names of the targets that unfinished runs have chosen for their jobs."""
         query = select(runs.c.target).where(runs.c.finished_at.is_(None), runs.c.target.is_not(None)).distinct()

@@ -212,7 +212,12 @@ class ControlServer:
                 await self._reply_and_wait(greeting, _IDLE_POLL_S)
         return 0
 
-    async def wait_until_done(self, has_unfinished: UnfinishedCheck, greeting: Mapping[str, Any]) -> None:
+    async def wait_until_done(
+        self,
+        has_unfinished: UnfinishedCheck,
+        has_only_calls: Callable[[], Awaitable[bool]],
+        greeting: Mapping[str, Any],
+    ) -> None:
         """Admit all clients, and return when neither they nor detached runs need the scheduler any longer."""
         self.has_scheduler = True
         self._has_no_idle_services.set()
@@ -222,6 +227,9 @@ class ControlServer:
             if "detached" in self._stop_requests.values() and (self._is_up or not is_needed):
                 for client in [*self._stop_requests] if await has_unfinished(None) else ():
                     client.send(warnings=[_INTERRUPTED_RUNS])
+                self.stop()
+                break
+            if "only_calls" in self._stop_requests.values() and await has_only_calls():
                 self.stop()
                 break
             if not is_needed:

@@ -184,7 +184,7 @@ def run_all_in_one(
     settings = apply_target_flags(settings, target, batch_options, pilots)
     settings = settings.model_copy(update={"slots": slots} if slots else {})
     apps = load_apps(app)
-    with _lock_state_dir(settings.state) as claim:
+    with _lock_state_dir(settings.state, "only_calls" if apps else "idle") as claim:
         if claim.follows_crash:
             for line in describe_unclean_shutdown(SiteLayout(settings.site, settings.site_dir)):
                 _warn(line)
@@ -297,8 +297,8 @@ def _use_own_token(settings: Settings) -> Settings:
 
 
 @contextmanager
-def _lock_state_dir(state: Path) -> Iterator[ServerClaim]:
-    """Become the server of a state directory.
+def _lock_state_dir(state: Path, condition: states.StopCondition = "idle") -> Iterator[ServerClaim]:
+    """Become the server of a state directory. An embedded server makes way if it meets the `condition`.
 
     Raises:
         InvalidSettingsError: If the directory is not writable, or another server is using it.
@@ -312,7 +312,7 @@ def _lock_state_dir(state: Path) -> Iterator[ServerClaim]:
                     f"another {record.description} is already running in {state}; use it, "
                     "stop it with Ctrl-C, or choose another directory with --state"
                 )
-            if not states.stop_server(record, connection, "idle"):
+            if not states.stop_server(record, connection, condition):
                 raise InvalidSettingsError(
                     f"{record.description} is running in {state}; wait until its runs have finished, "
                     "stop it with `warrener down`, or choose another directory with --state"
@@ -481,7 +481,7 @@ class _OnDemandServices:
         control = self._control
         idle_timeout_s = self.settings.idle_timeout.total_seconds()
         while True:
-            await control.wait_until_done(self._is_busy, self._build_greeting(slots))
+            await control.wait_until_done(self._is_busy, self._has_only_calls, self._build_greeting(slots))
             await self._check_latest_link()
             wanted = await control.wait_with_idle_services(self._has_work_left, idle_timeout_s, self._build_greeting(0))
             if not wanted or get_local_settings(self.settings, wanted).slots != slots:
@@ -493,6 +493,9 @@ class _OnDemandServices:
             return self.targets.has_workers or await self._store.read(_has_stored_work)
         except StoreUnavailableError:
             return True
+
+    async def _has_only_calls(self) -> bool:
+        return not await self._store.read(lambda tx: tx.runs.has_unfinished_besides_calls())
 
     async def _is_busy(self, references: Collection[str] | None) -> bool:
         """Return whether some runs are unfinished, or were cancelled before their targets could be told."""
