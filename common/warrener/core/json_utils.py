@@ -28,3 +28,8 @@ def parse_json_object(text: str | None) -> dict[str, Json]:
     except (ValueError, TypeError, RecursionError):
         return {}
     return parsed if isinstance(parsed, dict) else {}
+
+
+def is_same_json(first: str, second: str) -> bool:
+    """Return whether two JSON texts have the same value. Unlike in Python, `1`, `1.0` and `true` all differ."""
+    return first == second or len({json.dumps(json.loads(text), sort_keys=True) for text in (first, second)}) == 1

@@ -13,7 +13,6 @@ and it sees those of other gateways at the next count.
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from functools import partial
 
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
+from warrener.core.json_utils import is_same_json
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
@@ -176,8 +176,7 @@ def _find_latest_of_same_work(tx: Transaction, run: RunRow) -> RunRow:
 
     A sweep that is submitted again therefore finds the results of its reruns.
     """
-    params = json.loads(run.params)
-    return next((other for other in reversed(tx.runs.list_chain(run)) if json.loads(other.params) == params), run)
+    return next((other for other in reversed(tx.runs.list_chain(run)) if is_same_json(other.params, run.params)), run)
 
 
 def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
@@ -186,7 +185,7 @@ def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
         return ""
     if existing.digest != requested.digest:
         other = "a different workflow"
-    elif existing.params != requested.params and json.loads(existing.params) != json.loads(requested.params):
+    elif not is_same_json(existing.params, requested.params):
         other = "different parameters"
     else:
         return ""

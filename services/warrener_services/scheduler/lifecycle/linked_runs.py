@@ -24,7 +24,6 @@ driver says which of them follow a call that has run again.
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -35,7 +34,7 @@ from warrener.cache.cache_keys import WorkKey, compute_work_key, match_fingerpri
 from warrener.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json, dump_json, is_same_json
 from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
@@ -489,7 +488,7 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
 def _has_same_definition(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     run = tick.runs.read(row.run)
     earlier_run = tick.runs.read(earlier.run)
-    return run.digest == earlier_run.digest and json.loads(run.params) == json.loads(earlier_run.params)
+    return run.digest == earlier_run.digest and is_same_json(run.params, earlier_run.params)
 
 
 def _is_same_work(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
