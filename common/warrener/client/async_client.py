@@ -10,7 +10,7 @@ async with AsyncClient() as client:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -181,7 +181,7 @@ class AsyncClient(CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, Sc
         kwargs, options = split_options(function, kwargs, "once", "task")
         return self.calls.start(prepare_call(function, args, kwargs, **options))
 
-    def map(self, function: WorkerFunction, /, **kwargs: Any) -> AsyncIterator[Any]:
+    def map(self, function: WorkerFunction, /, *args: Iterable[Any], **kwargs: Any) -> AsyncIterator[Any]:
         """Call a function once for each set of argument values, and yield the results in order.
 
         An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`. The calls are sent in
@@ -189,14 +189,14 @@ class AsyncClient(CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, Sc
 
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            **kwargs: One iterable of values per argument. The calls stop when the shortest iterable ends. The options
-                are those of `call`, and `in_flight`, the maximum number of calls whose results have not been yielded
-                yet, which is 1,000 by default.
+            *args: One iterable of values per positional argument. The calls stop when the shortest iterable ends.
+            **kwargs: The same for keyword arguments. The options are those of `call`, and `in_flight`, the maximum
+                number of calls whose results have not been yielded yet, which is 1,000 by default.
 
         Raises:
             TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
-        return self.calls.map(*prepare_map(function, kwargs))
+        return self.calls.map(*prepare_map(function, args, kwargs))
 
     async def _store_call(self, call: PreparedCall) -> SubmittedRun:
         return await self.calls.submit(call)

@@ -8,6 +8,7 @@ in the application, such as that of a notebook.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
 from collections import deque
@@ -16,6 +17,7 @@ from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
+from queue import SimpleQueue
 from threading import Lock, Thread, current_thread
 from typing import Any
 
@@ -29,14 +31,21 @@ _SERIES_PAUSE_S = 0.05
 _MAX_SERIES_S = 0.5
 """They are also requested after this time, and as soon as the program waits for one."""
 
+_Callbacks = SimpleQueue[Callable[[], object] | None]
+
 
 class CallFuture(futures.Future[Any]):
     """The future of a stored call. Its `id` is for `Client.get_call`."""
 
-    def __init__(self, call: str, on_wait: Callable[[], None]) -> None:
+    def __init__(self, call: str, on_wait: Callable[[], None], callbacks: _Callbacks) -> None:
         super().__init__()
         self.id = call
         self._on_wait = on_wait
+        self._callbacks = callbacks
+
+    def add_done_callback(self, fn: Callable[[futures.Future[Any]], object]) -> None:
+        """Have a function called in the client's thread for callbacks, where it may wait for other calls."""
+        super().add_done_callback(fn if self.done() else lambda _: self._callbacks.put(partial(fn, self)))
 
     def result(self, timeout: float | None = None) -> Any:
         self._on_wait()
@@ -72,12 +81,18 @@ class FunctionCallThread:
         self._last_call_s = 0.0
         self._thread = Thread(target=self._loop.run_forever, name="warrener-calls", daemon=True)
         self._thread.start()
+        self._callbacks = _Callbacks()
+        self._callback_thread = Thread(
+            target=_run_callbacks, args=[self._callbacks], name="warrener-callbacks", daemon=True
+        )
+        self._callback_thread.start()
         self._pid = os.getpid()
 
     def call(self, call: PreparedCall) -> CallFuture:
         """Store a call, and return the future of its result."""
-        future = CallFuture(self._store_directly(call) or self._store_with_others(call), self._watch_soon)
+        run = self._store_directly(call) or self._store_with_others(call)
         with self._use_loop():
+            future = CallFuture(run, self._watch_soon, self._callbacks)
             self._unwatched.append((call.function, future))
             now_s = time.monotonic()
             if len(self._unwatched) == 1:
@@ -88,8 +103,6 @@ class FunctionCallThread:
 
     def _store_directly(self, call: PreparedCall) -> str | None:
         """Store a call without the thread, unless another is being stored, or the thread should keep trying."""
-        if current_thread() is self._thread:  # A future's callback cannot wait for this thread.
-            return self._store(call)
         storing = self._storing
         if not storing.acquire(blocking=False):
             return None
@@ -141,7 +154,7 @@ class FunctionCallThread:
         for function, future in new:
             task = self._client.calls.watch(function, future.id)
             task.add_done_callback(partial(_take_outcome, future))
-            future.add_done_callback(partial(self._pass_cancellation, task))
+            futures.Future.add_done_callback(future, partial(self._pass_cancellation, task))
 
     def _pass_cancellation(self, task: asyncio.Task[Any], future: futures.Future[Any]) -> None:
         if future.cancelled():
@@ -177,6 +190,17 @@ class FunctionCallThread:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+        self._callbacks.put(None)
+        if current_thread() is not self._callback_thread:
+            self._callback_thread.join()
+
+
+def _run_callbacks(callbacks: _Callbacks) -> None:
+    for callback in iter(callbacks.get, None):
+        try:
+            callback()
+        except BaseException:
+            logging.getLogger("warrener").exception("the callback of a call's future has failed")
 
 
 def _take_outcome(future: futures.Future[Any], task: asyncio.Task[Any]) -> None:

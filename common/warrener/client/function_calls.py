@@ -32,7 +32,7 @@ from warrener.client.endpoints.calls import CallApi, read_call_value
 from warrener.client.remote_function import PreparedCall, RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError, UnavailableError, WarrenerError
+from warrener.core.errors import ClientClosedError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
 
 _MAX_POLLS = 4
@@ -296,5 +296,5 @@ class FunctionCallManager:
                 del self._runs_to_cancel[: len(batch)]
 
 
-def _build_closed_error(run: str) -> GatewayUnavailableError:
-    return GatewayUnavailableError(f"the client was closed, but run {run} continues; see `warrener status {run}`")
+def _build_closed_error(run: str) -> ClientClosedError:
+    return ClientClosedError(f"the client was closed, but run {run} continues; see `warrener status {run}`")

@@ -55,6 +55,8 @@ def prepare_call(
     """Check and encode a call. `Client.submit_call` describes the arguments and the errors."""
     if isinstance(args, (str, bytes, Mapping)):
         raise TypeError(f"args must be a list of positional arguments, not a {type(args).__name__}")
+    if not isinstance(task or {}, Mapping):
+        raise TypeError(f'task must be a mapping of task fields, such as {{"retries": 2}}, not {task!r:.60}')
     _check_function(function)
     if isinstance(function, str):
         given = values = {**kwargs, POSITIONAL_ARGUMENT: [*args]} if args else kwargs
@@ -66,14 +68,17 @@ def prepare_call(
     return remote.prepare(given, key)
 
 
-def prepare_map(function: WorkerFunction, keywords: Arguments) -> tuple[Iterator[PreparedCall], int]:
-    """Return the calls for the keywords of `Client.map`, and how many may be in flight. The shortest iterable ends it.
+def prepare_map(
+    function: WorkerFunction, args: Sequence[Any], keywords: Arguments
+) -> tuple[Iterator[PreparedCall], int]:
+    """Return the calls for the arguments of `Client.map`, and how many may be in flight. The shortest iterable ends it.
 
     Raises:
         TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
     """
     _check_function(function)
-    iterables, options = split_options(function, keywords, "in_flight", "once", "task")
+    named, options = split_options(function, keywords, "in_flight", "once", "task")
+    iterables = {f"argument {number}": values for number, values in enumerate(args, 1)} | named
     name = function if isinstance(function, str) else function.__name__
     max_parallel = None if isinstance(function, str) else function.settings.get("max_parallel")
     in_flight = options.pop("in_flight", requests.DEFAULT_IN_FLIGHT)
@@ -85,8 +90,11 @@ def prepare_map(function: WorkerFunction, keywords: Arguments) -> tuple[Iterator
                 f"{parameter} of {name} must be a list or another iterable with a value for each call, not a"
                 f" {type(values).__name__}; itertools.repeat(…) gives all calls the same value"
             )
-    items = (dict(zip(iterables, values, strict=True)) for values in zip(*iterables.values(), strict=False))
-    return (prepare_call(function, (), item, **options) for item in items), min(in_flight, max_parallel or in_flight)
+    calls = (
+        prepare_call(function, values[: len(args)], dict(zip(named, values[len(args) :], strict=True)), **options)
+        for values in zip(*iterables.values(), strict=False)
+    )
+    return calls, min(in_flight, max_parallel or in_flight)
 
 
 def _check_function(function: WorkerFunction) -> None:

@@ -19,7 +19,7 @@ thread and inside a running event loop, and Ctrl-C interrupts it like any other 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from threading import Lock
@@ -339,7 +339,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
         kwargs, options = split_options(function, kwargs, "once", "task")
         return self._get_call_thread().call(prepare_call(function, args, kwargs, **options))
 
-    def map(self, function: WorkerFunction, /, **kwargs: Any) -> Iterator[Any]:
+    def map(self, function: WorkerFunction, /, *args: Iterable[Any], **kwargs: Any) -> Iterator[Any]:
         """Call a function once for each set of argument values, and yield the results in order.
 
         An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`. The calls are sent in
@@ -347,16 +347,16 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            **kwargs: One iterable of values per argument. The calls stop when the shortest iterable ends. The options
-                are those of `call`, and `in_flight`, the maximum number of calls whose results have not been yielded
-                yet, which is 1,000 by default.
+            *args: One iterable of values per positional argument. The calls stop when the shortest iterable ends.
+            **kwargs: The same for keyword arguments. The options are those of `call`, and `in_flight`, the maximum
+                number of calls whose results have not been yielded yet, which is 1,000 by default.
 
         Raises:
             TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
         from warrener.client.remote_function import prepare_map
 
-        return self._get_call_thread().map(*prepare_map(function, kwargs))
+        return self._get_call_thread().map(*prepare_map(function, args, kwargs))
 
     def _store_call(self, call: PreparedCall) -> str:
         return get_result(self._wrapped._store_call(call)).id  # noqa: SLF001

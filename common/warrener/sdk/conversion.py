@@ -63,7 +63,10 @@ def find_object(name: str, *, may_import: bool = True) -> Any:
     elif may_import or module in sys.modules:
         found = importlib.import_module(module)
     else:
-        raise SerializationError(f"the value contains a {qualname} of the module {module}; import that module first")
+        raise SerializationError(
+            f"the value contains a {qualname} of the module {module}, which the receiving process has not imported; "
+            "define the class in a module that both sides import"
+        )
     try:
         for attribute in qualname.split("."):
             # The `__getattr__` of a module may import other modules.

@@ -27,6 +27,7 @@ from tests.support.servers.process import list_descendants
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
 from warrener.core.errors import (
+    ClientClosedError,
     ConflictError,
     FailureCause,
     GatewayUnavailableError,
@@ -319,6 +320,39 @@ def test_futures_of_a_named_worker_need_a_workflow(sums: Any) -> None:
         sums.add.submit_map([1])
 
 
+def test_key_tells_equal_values_of_different_types_apart(client: Client) -> None:
+    client.submit_call("sums.add", [1], key="typed")
+    for other in (True, 1.0):
+        with pytest.raises(ConflictError):
+            client.submit_call("sums.add", [other], key="typed")
+
+
+def test_map_takes_positional_arguments(client: Client, sums: Any) -> None:
+    assert [*client.map(sums.add, [1, 2], b=[10, 20, 30])] == [*client.map("sums.add", [1, 2], [10, 20])] == [11, 22]
+
+
+def test_up_takes_over_from_the_server_that_a_call_has_started_and_stops_cleanly(tmp_path: Path) -> None:
+    (tmp_path / "idle.py").write_text('import warrener\n@warrener.task(worker="idle")\ndef unused(): ...\n')
+    (tmp_path / "sums.py").write_text(APP)
+    (tmp_path / "warrener.toml").touch()
+    env = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
+    program = "import sums; call = sums.add.delay(7); print(flush=True); print(call.result(120))"
+    warrener = Path(sys.executable).with_name("warrener")
+    with subprocess.Popen([sys.executable, "-c", program], cwd=tmp_path, env=env, stdout=subprocess.PIPE) as caller:
+        assert caller.stdout.readline() == b"\n"
+        with subprocess.Popen([warrener, "up", "--app=sums"], cwd=tmp_path, env=env) as first:
+            result = caller.stdout.read()
+            first.terminate()
+    assert (result, first.returncode) == (b"7\n", 0)
+    with subprocess.Popen(
+        [warrener, "up", "--app=idle"], cwd=tmp_path, env=env, stderr=subprocess.STDOUT, stdout=subprocess.PIPE
+    ) as unused:
+        assert any(b"Ctrl-C to stop" in line for line in unused.stdout)
+        unused.terminate()
+        unused.communicate()
+    assert unused.returncode == 0
+
+
 def test_state_says_that_no_worker_has_the_name(client: Client) -> None:
     call = client.submit_call("summs.add", [1])
     wait_until_sync(lambda: call.state() == "no_worker")
@@ -341,7 +375,11 @@ def test_restart_loads_an_edit_and_loses_no_call(client: Client, up: UpProcess) 
         broken
     )
     assert client.call("sums.add", 1).result(60) == client.call("values.echo_apart", 1).result(60) == 1
-    assert "Restarted" in restart("sums", '@warrener.task(worker="sums")\ndef new():\n    return 7\n').stdout
+    with futures.ThreadPoolExecutor() as pool:
+        hanging = pool.submit(restart, "sums", 'Path("importing").touch()\ntime.sleep(1000)\n')
+        wait_until_sync((up.directory / "importing").exists)
+        assert "Restarted" in restart("sums", '@warrener.task(worker="sums")\ndef new():\n    return 7\n').stdout
+        assert "a later restart has replaced this one" in hanging.result(60).stderr
     assert client.call("sums.new").result(60) == 7
     (up.directory / "restart").touch()
     assert running.result(60) == "restart"
@@ -350,12 +388,13 @@ def test_restart_loads_an_edit_and_loses_no_call(client: Client, up: UpProcess) 
         client.restart_workers("summs")
 
 
-def test_callback_of_a_future_can_make_a_call(client: Client, up: UpProcess) -> None:
+def test_callback_of_a_future_can_exit_or_wait_for_a_call(client: Client, up: UpProcess) -> None:
     second = futures.Future[Any]()
     first = client.call("sums.wait_for", name="callback")
-    first.add_done_callback(lambda _: second.set_result(client.call("sums.note", name="chained", n=1)))
+    first.add_done_callback(sys.exit)
+    first.add_done_callback(lambda _: second.set_result(client.call("sums.note", name="chained", n=1).result(60)))
     (up.directory / "callback").touch()
-    assert second.result(60).result(60) == 1
+    assert second.result(60) == 1
     assert (up.directory / "chained").read_text() == "1\n"
 
 
@@ -418,7 +457,7 @@ def test_closing_client_sends_pending_cancellations_and_leaves_other_calls(up: U
         unwanted.cancel()
     with pytest.raises(RuntimeError, match="the client is closed"):
         client.call("sums.add", a=1)
-    with pytest.raises(GatewayUnavailableError, match=r"the client was closed, but run \w{16} continues") as raised:
+    with pytest.raises(ClientClosedError, match=r"the client was closed, but run \w{16} continues") as raised:
         expected.result(1)
     wait_until_sync((up.directory / "unwanted.stopped").exists)
     (up.directory / "wanted").touch()

@@ -225,7 +225,7 @@ def test_error_for_result_no_longer_in_database_names_run() -> None:
 )
 def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(TypeError, match=message):
-        prepare_map("sums.add", arguments)
+        prepare_map("sums.add", (), arguments)
 
 
 @pytest.mark.parametrize("name", ["a.b", "images.thumb_nail", "images.Plots._draw_", f"x.{'y' * 128}", "a.__"])

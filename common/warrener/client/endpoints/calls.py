@@ -71,8 +71,8 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         """
         from warrener.client.remote_function import RemoteFunction
 
-        if not is_run_id(call):
-            raise NotFoundError(f"{call[:40]!r} is not the ID of a call, which has 16 letters and digits")
+        if not is_run_id(str(call)):
+            raise NotFoundError(f"{call!r:.40} is not the ID of a call, which has 16 letters and digits")
         found = await self.get_status(call, max_tasks=0)
         if (function := RemoteFunction.find(await self._load_run_definition(found))) is None:
             raise NotFoundError(f"{call} is a run of {found.workflow}, and not a call; use get_run")
