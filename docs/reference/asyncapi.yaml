@@ -767,6 +767,26 @@ components:
         amqp:
           messageType: full-log/1
           bindingVersion: 0.3.0
+    restart-request:
+      name: restart-request/1
+      summary: A gateway's request to a worker of functions. The response is published with the routing key `reply.<token>`.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/RestartRequest'
+      bindings:
+        amqp:
+          messageType: restart-request/1
+          bindingVersion: 0.3.0
+    restart:
+      name: restart/1
+      summary: How many functions the worker now has, or else the `error` because of which it keeps its earlier code.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/RestartResponse'
+      bindings:
+        amqp:
+          messageType: restart/1
+          bindingVersion: 0.3.0
     run-file-request:
       name: run-file-request/1
       summary: A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
@@ -3717,6 +3737,95 @@ components:
             tasks: null
       title: ResourceUsage
       type: object
+    RestartRequest:
+      description: A gateway's request to a worker of functions. The response is published with the routing key `reply.<token>`.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: restart-request/1
+          default: restart-request/1
+          title: Kind
+          type: string
+        worker:
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
+          title: Worker
+          type: string
+        token:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Token
+          type: string
+      required:
+      - kind
+      - token
+      - worker
+      title: RestartRequest
+      type: object
+    RestartResponse:
+      description: How many functions the worker now has, or else the `error` because of which it keeps its earlier code.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: restart/1
+          default: restart/1
+          title: Kind
+          type: string
+        functions:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: Functions
+          type: integer
+        error:
+          default: ''
+          maxLength: 1000
+          title: Error
+          type: string
+      title: RestartResponse
+      type: object
+      required:
+      - kind
     RunFileRequest:
       description: "A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.\n\
         \n- `find` describes the file `path` among the files of `layers`, or returns a page of that directory.\n- `fetch`\
