@@ -118,7 +118,7 @@ def test_argument_and_result_may_be_large(fleet: Fleet, lab: Any) -> None:
 
 
 def test_pickled_argument_is_refused_with_advice(fleet: Fleet, lab: Any) -> None:
-    with pytest.raises(TaskFailedError, match="is a pickle .* if you trust its source, set WARRENER_"):
+    with pytest.raises(TaskFailedError, match=r"is a pickle .* if you trust its source, set WARRENER_"):
         fleet.client.call(lab.double, [lab.Model()]).result(200)
 
 
