@@ -216,6 +216,7 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
         "poll_results",
         "receive_webhook",
         "register_manifest",
+        "restart_worker",
         "start_application",
         "stream_events",
         "upload_chunks",

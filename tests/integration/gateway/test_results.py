@@ -14,7 +14,7 @@ from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
 from warrener.api.runs import RunResult, SubmittedRun
 from warrener.client.async_client import AsyncClient
-from warrener.client.remote_function import RemoteFunction
+from warrener.client.remote_function import prepare_call
 from warrener.core.errors import ConflictError, GatewayUnavailableError
 from warrener.core.task_states import TaskState
 from warrener.db import tables
@@ -130,8 +130,8 @@ async def test_output_that_cannot_be_encoded_fails_only_its_own_result(
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[bad]), tasks=TaskChanges(new=[task]))))
     response = await raw.post("/api/v1/runs/results", json={"runs": [good, bad.id]})
     results = {result["run"]: RunResult(**result) for result in response.raise_for_status().json()}
-    assert RemoteFunction.create("m.f").get_output(results[good]) == 0
+    assert prepare_call("m.f", (), {}).function.get_output(results[good]) == 0
     with pytest.raises(GatewayUnavailableError, match="cannot return its output"):
-        RemoteFunction.create("m.f").get_output(results[bad.id])
+        prepare_call("m.f", (), {}).function.get_output(results[bad.id])
     with pytest.raises(GatewayUnavailableError):
         await (await client.get_run(bad.id)).result()

@@ -116,6 +116,8 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "start": COUNTS,
         "token": TOKENS,
     },
+    "restart-request/1": {"worker": SENDER["worker"], "token": TOKENS},
+    "restart/1": {"functions": COUNTS, "error": TEXTS},
     "full-log/1": {
         "available": st.booleans(),
         "next": st.none() | COUNTS,

@@ -88,9 +88,8 @@ class SubmissionPlanner:
             # Distinct timestamps make runs with the same key start in submission order.
             now += timedelta(microseconds=next(self._sequence))
         id_time = now
-        if (
-            key is None and self._definition.is_single_call
-        ):  # Ready tasks of the same age start in the order of the IDs.
+        # Ready tasks of the same age start in the order of the IDs.
+        if key is None and self._definition.is_single_call:
             id_time = max(now, self._first_call_at or now) + next(self._sequence) * RUN_ID_RESOLUTION
         return build_run_row(
             owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key, shard=shard,

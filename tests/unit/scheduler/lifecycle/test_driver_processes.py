@@ -176,7 +176,10 @@ def test_drained_worker_lets_its_functions_go(harness: EventsHarness, run: Pytho
 
 
 def test_runs_without_room_wait_in_order_and_hold_up_no_job(harness: EventsHarness) -> None:
-    runs = [PythonRun(harness) for _ in range(5)]
+    runs = []
+    for _ in range(5):
+        runs.append(PythonRun(harness))
+        harness.advance(seconds=0.01)  # Runs of the same instant have no order.
     assert list_states(runs) == ["dispatched", "dispatched", "ready", "ready", "ready"]
     for run in runs[:2]:
         run.take_turn(new_call("a"))

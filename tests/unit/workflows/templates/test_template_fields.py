@@ -84,7 +84,7 @@ TASKS: dict[str, Any] = {
     "joins": call(needs=[{"task": "by-value", "case": "one"}, {"task": "list", "on": "done"}], join="any"),
     "ask": {"approve": {"timeout": "1h", "default": "reject", "fields": {"a": {"default": "a"}}}},
     "pause": {"wait": {"question": "a"}},
-    "lost": call(on_lost="fail"),
+    "lost": call(on_lost="fail", rate_limit="1/1s"),
     "last": {"argv": ["a"]},
 }
 TOP: dict[str, Any] = {
