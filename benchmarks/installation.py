@@ -13,11 +13,10 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from benchmarks.metrics import get_cpu_s, get_rss_mib, list_server_cpu_s
+from benchmarks.metrics import get_cpu_s, get_rss_mib, get_tree_cpu_s, list_server_cpu_s
 from scripts.orchestrator.amqp_client import AmqpClient
 from tests.support.servers.embedded import start_embedded
 from tests.support.servers.installation import LocalInstallation
-from tests.support.servers.process import list_descendants
 from tests.support.waiting import wait_until
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
@@ -56,8 +55,7 @@ class BenchmarkInstallation:
 
     def get_cpu_s(self) -> float:
         """Return the total CPU time of Warrener's processes and of this process."""
-        children = (child for pid in self.pids for child in list_descendants(pid))
-        return sum(get_cpu_s(pid) for pid in {os.getpid(), *self.pids, *children})
+        return get_cpu_s(os.getpid()) + sum(map(get_tree_cpu_s, {*self.pids} - {os.getpid()}))
 
     def get_cpu_s_by_service(self) -> dict[str, float]:
         """Return the CPU time of each service and each server, by name."""
@@ -65,7 +63,7 @@ class BenchmarkInstallation:
         if self.fleet is not None:
             by_name |= {
                 "scheduler": get_cpu_s(self.fleet.pid("scheduler")),
-                "worker": sum(map(get_cpu_s, [self.fleet.pid("bench"), *list_descendants(self.fleet.pid("bench"))])),
+                "worker": get_tree_cpu_s(self.fleet.pid("bench")),
             }
         for server, seconds in list_server_cpu_s():
             by_name[server] += seconds
