@@ -202,17 +202,17 @@ class _HistoryChecker:
         name, kind, state, attempt, output, _, *unclaimed = task
         self.report.tasks += 1
         self.report.requeued += attempt > 1
-        is_repeated = (
-            attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
-        )  # Direct calls need no claim, so their starts are counted instead.
+        counted = attempt - sum(unclaimed)  # This is the number that a job sees.
+        # Direct calls need no claim, so their starts are counted instead.
+        is_repeated = counted > 1 or self._starts["call", run, name, 0] > 1
         if self._forbids_retries and attempt > 1 and is_repeated:
             found["duplicated"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
         if state not in FINAL:
             found["stuck"].append(f"{run}/{name} is {state} in a run that has ended")
         if state != "succeeded":
             return
-        if kind == "job" and output != attempt:
-            found["duplicated"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
+        if kind == "job" and output != counted:
+            found["duplicated"].append(f"{run}/{name}: attempt {counted} has the result of attempt {output}")
         if kind == "call" and name != "each" and output != _get_expected_result(name, n):
             found["unexpected"].append(
                 f"{run}/{name} has the result {output}; {_get_expected_result(name, n)} is right"
