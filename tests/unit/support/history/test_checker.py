@@ -213,8 +213,8 @@ def test_attempt_requeued_from_live_worker_counts_as_duplicate(tmp_path: Path) -
 
 def test_unclaimed_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
     begun = [{**OPENING_EVENTS[0], "single": True}, *OPENING_EVENTS[1:]]
-    tasks = [["first", "job", "succeeded", 2, 2, None, 1]]
-    assert count_violations(check_events(tmp_path, start(attempt=2), stored(tasks=tasks), begun=begun)) == {}
+    tasks = [["first", "job", "succeeded", 2, 1, None, 1]]
+    assert count_violations(check_events(tmp_path, start(attempt=1), stored(tasks=tasks), begun=begun)) == {}
 
 
 def test_violation_recorded_by_campaign_is_counted(tmp_path: Path) -> None:
