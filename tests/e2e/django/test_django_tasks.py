@@ -234,7 +234,7 @@ def test_worker_runs_only_the_tasks_of_the_project(site: Terminal) -> None:
         def call(path):
             message = TaskMessage.create(tasks.echo).model_copy(update={"path": path}).model_dump_json()
             with pytest.raises(TaskFailedError) as failure:
-                Client().call("default.run_django_task", message=message, arguments="[[], {}]").result()
+                Client().call("default.run_django_task", message, "[[], {}]", once=True).result()
             return str(failure.value)
         show(call("lab.tasks.plain_function"), call("outside.stray"))
     """)  # fmt: skip
