@@ -77,8 +77,9 @@ async def submit(installation: BenchmarkInstallation, runs: int, mode: SubmitMod
 
 def _get_cpu_s_by_service(installation: BenchmarkInstallation) -> dict[str, float]:
     found = installation.get_cpu_s_by_service()
-    if installation.fleet is not None and installation.fleet.was_started("gateway"):
-        found["gateway"] = get_cpu_s(installation.fleet.pid("gateway"))
+    fleet = installation.fleet
+    if fleet is not None and fleet.was_started("gateway") and fleet.is_running("gateway"):
+        found["gateway"] = get_cpu_s(fleet.pid("gateway"))
     return found
 
 
