@@ -25,7 +25,7 @@ from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.events import StateChangeEvent
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.critical_paths import find_downstream
-from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
+from warrener.targets.attempt_creation import CHECKPOINT_ENV_VAR
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import build_job
 

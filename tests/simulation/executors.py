@@ -1,6 +1,6 @@
 """The task executors of simulated workers, and a log of where and when each attempt started and ended.
 
-Jobs run under simulated runners. Like `warrener.targets.runner`, a runner survives a crash or freeze of its worker, and
+Jobs run under simulated runners. Like `warrener.runner`, a runner survives a crash or freeze of its worker, and
 enforces the lease. All other tasks run inside the worker, and die or freeze with it.
 """
 

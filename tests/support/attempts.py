@@ -9,7 +9,7 @@ import pytest
 
 from tests.contract.suites.targets import start_job
 from warrener.core.errors import TaskFailedError
-from warrener.targets import attempt_dir
+from warrener.targets import attempt_creation
 from warrener.targets.base import JobHandle, JobLost
 from warrener.targets.local import LocalTarget
 
@@ -31,7 +31,7 @@ async def is_lost(target, started):
 
 
 def output_file(target, started):
-    return attempt_dir.get_output_path(target.get_attempt_dir(started.ref))
+    return attempt_creation.get_output_path(target.get_attempt_dir(started.ref))
 
 
 def read_text_or_empty(path: Path) -> str:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -79,6 +79,29 @@ async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterabl
     finally:
         await cancel_and_wait(*tasks)
     return [results[index] for index in range(len(results))]
+
+
+class Batcher(Generic[T]):
+    """Passes items to a function, one batch at a time. Those that arrive meanwhile form the next batch."""
+
+    def __init__(self, handle: Callable[[list[T]], Awaitable[object]]) -> None:
+        self._handle = handle
+        self._lock = asyncio.Lock()
+        self._next: tuple[list[T], asyncio.Task[None]] | None = None
+
+    async def add(self, item: T) -> None:
+        """Wait until an item has been handled, and raise the error of its batch. Cancelling does not stop that."""
+        if self._next is None:
+            items = list[T]()
+            self._next = items, asyncio.create_task(self._run(items))
+        items, task = self._next
+        items.append(item)
+        await asyncio.shield(task)
+
+    async def _run(self, items: list[T]) -> None:
+        async with self._lock:
+            self._next = None
+            await self._handle(items)
 
 
 def get_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

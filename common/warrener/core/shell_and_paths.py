@@ -5,6 +5,7 @@ Use `normalize_path` wherever paths are compared.
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Sequence
@@ -176,3 +177,12 @@ def is_external_path(path: str) -> bool:
 def split_stage_roots(text: str) -> list[str]:
     """Split a colon-separated list of directories and `s3://` URLs, each of which may have the prefix `ro:`."""
     return [root.strip() for root in re.findall(r"(?:ro:)?(?:s3://|[^:\s])[^:]*", text)]
+
+
+def find_program(name: str, path: str) -> str:
+    """Return the first executable file with a name in a search path, or an empty string. This blocks."""
+    for directory in path.split(":"):
+        program = f"{directory or '.'}/{name}"
+        if os.access(program, os.X_OK) and os.path.isfile(program):  # noqa: PTH113 - this is done for every job
+            return program
+    return ""

@@ -8,8 +8,8 @@ macOS takes the *portable path*, which uses POSIX and psutil. So that it can be 
 file system has been moved to `/proc/portable`. Unlike a variable, that switch reaches every process. Only the few
 branches that name `darwin` need a Mac.
 
-Each job's runner imports this file as the top-level module `system`. It therefore imports nothing from warrener, and
-on Linux only those parts of the standard library that load quickly.
+Each job's runner imports this file. It therefore imports nothing from warrener, and on Linux
+only those parts of the standard library that load quickly.
 """
 
 from __future__ import annotations
@@ -438,6 +438,17 @@ def count_threads(pid: int) -> int:
     return len(_list_numbers(f"/proc/{pid}/task")) or 1
 
 
+def list_thread_names() -> list[str]:
+    """Return the names of this process's threads, including those of compiled libraries. This needs Linux."""
+    names = (_read(f"/proc/self/task/{thread}/comm") for thread in _list_numbers("/proc/self/task"))
+    return [name.decode(errors="replace").strip() for name in names if name]
+
+
+def list_shared_mappings() -> set[bytes]:
+    """Return the memory that this process can write, and would share with a forked one. This needs Linux."""
+    return {line for line in _read("/proc/self/maps").splitlines() if b" rw-s " in line or b" rwxs " in line}
+
+
 def find_lock_holder(file: os.stat_result) -> int | None:
     """Return the process that has taken an `flock` on a file and still has the file open, if it is visible."""
     for line in _read("/proc/locks").decode().splitlines():
@@ -510,20 +521,18 @@ def set_idle_priority() -> None:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
 
-def set_oom_score(score: bytes) -> None:
-    """Adjust how likely the OOM killer is to choose this process and its future children."""
+def set_oom_score(score: bytes) -> bytes:
+    """Adjust how likely the OOM killer is to choose this process and its future children. Return the earlier score."""
     try:
-        file = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
+        file = os.open("/proc/self/oom_score_adj", os.O_RDWR)
         try:
+            earlier = os.pread(file, 16, 0)
             os.write(file, score)
+            return earlier
         finally:
             os.close(file)
     except OSError:
-        pass
-
-
-# ── Controlling processes ──
-# The portable path has no subreapers, parent-death signals, markers or titles, so setting them does nothing.
+        return b"0"
 
 
 def set_subreaper(*, enabled: bool) -> None:
@@ -568,17 +577,25 @@ def set_kill_pipe_owner(ends: tuple[int, ...], pid: int) -> None:
         fcntl.fcntl(end, fcntl.F_SETOWN, pid)
 
 
-def set_process_marker(pid: int, marker: int) -> None:
+def kill_group_on_hangup(descriptor: int, *, enabled: bool) -> None:
+    """Make the kernel kill this process's group when a socket becomes readable or is closed. This needs Linux."""
+    fcntl.fcntl(descriptor, getattr(fcntl, "F_SETSIG"), _SIGKILL)  # noqa: B009 - macOS lacks it
+    fcntl.fcntl(descriptor, fcntl.F_SETOWN, -os.getpgrp())
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_ASYNC if enabled else 0)
+
+
+def set_process_marker(pid: int, marker: int) -> int:
     """Give a process a number that its descendants inherit, even with a new session and an empty environment.
 
     The number is the soft RLIMIT_LOCKS, which Linux does not enforce. Nothing happens if the hard limit is lower.
-    PID 0 means this process.
+    PID 0 means this process, whose earlier number is returned.
     """
     if _IS_PORTABLE:
-        return
+        return 0
     limits = _read_lock_limits(0)
-    limits[0] = marker
+    earlier, limits[0] = limits[0], marker
     _prlimit(pid, _RLIMIT_LOCKS, limits, None)
+    return int(earlier)
 
 
 def has_process_marker(pid: int, marker: int) -> bool:

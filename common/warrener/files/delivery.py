@@ -38,6 +38,7 @@ from warrener.files.directory_store import (
 )
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.ignore_file import create_ignore_file
 from warrener.fs.permissions import create_directory, get_group, restrict_mode, set_group
 from warrener.fs.safe_io import (
@@ -50,7 +51,6 @@ from warrener.fs.safe_io import (
     try_lock,
     write_atomically,
 )
-from warrener.fs.threads import raise_if_cancelled
 
 STATE_DIR_NAME = ".warrener"
 _OWN_FILES = LocalAccess(trusts_workflows=True)

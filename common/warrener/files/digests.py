@@ -17,8 +17,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
-from warrener.fs.threads import raise_if_cancelled
 
 MIN_REMEMBERED_BYTES = 64 * 1024
 """Smaller files are simply read again."""

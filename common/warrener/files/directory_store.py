@@ -25,14 +25,16 @@ import time
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from warrener.core.system import try_copy_range, try_reflink
 from warrener.files.digests import MIN_REMEMBERED_BYTES, DigestCache, get_signature, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
+from warrener.fs.cancellation import raise_if_cancelled
+from warrener.fs.overlap import meanwhile
 from warrener.fs.safe_io import fsync_path, open_regular_fd, open_resolved_fd
-from warrener.fs.threads import raise_if_cancelled
 
 _LOCATIONS_SUFFIX = ".at"
 _LINKED_COPY_PATTERN = re.compile(rf"{KEY_PATTERN.pattern}\.[0-7]+\.-?\d+")
@@ -299,9 +301,10 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
         _write_verified(read_chunks(source), target, entry.digest, entry.path)
     else:
         before = get_signature(os.fstat(source))
-        is_intact = digests.get_digest(source) == entry.digest
-        if is_intact and not try_reflink(source, target):
-            _copy_data(source, target)
+        if digests.find(os.fstat(source)) not in (None, entry.digest):
+            raise DigestMismatchError(f"{entry.path} changed while it was copied")
+        with meanwhile(partial(_clone_or_copy, source, target), entry.size_bytes):
+            is_intact = digests.get_digest(source) == entry.digest
         if is_intact and get_signature(os.fstat(source)) != before:  # A new link or mode also changes the signature.
             is_intact = digests.get_digest(target, is_final=True) == entry.digest
         if not is_intact:
@@ -310,7 +313,9 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
     os.utime(target, ns=(entry.mtime_ns, entry.mtime_ns))
 
 
-def _copy_data(source: int, target: int) -> None:
+def _clone_or_copy(source: int, target: int) -> None:
+    if try_reflink(source, target):
+        return
     size_bytes = os.fstat(source).st_size
     for offset, end in _iter_data_ranges(source, size_bytes):
         while offset < end:

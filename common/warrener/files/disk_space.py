@@ -1,6 +1,6 @@
 """Decides whether the copies of a job's inputs fit on the disk, before the first one is made.
 
-One process fills the directories of all jobs on a host, so it knows which of them will be removed.
+One process is told about the directories of all jobs on a host, so it knows which of them will be removed.
 This module also runs on the hosts of jobs.
 """
 
@@ -18,10 +18,11 @@ from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.sizes import format_size
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import Entry
-from warrener.fs.threads import raise_if_cancelled
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 
 _BLOCK_BYTES = 512
+_AMPLE_BYTES = 256 * 1024 * 1024
 
 _lock = threading.Lock()
 _held_bytes: dict[str, int] = {}
@@ -72,6 +73,20 @@ def reserve_space(directory: str, files: Sequence[Entry], store: DirectoryStore)
         yield
     finally:
         _being_filled.discard(directory)
+
+
+@contextmanager
+def require_ample_space(directory: str) -> Iterator[None]:
+    """Take the place of `reserve_space` for small inputs, or raise `DiskFullError` if that might decide otherwise."""
+    if shutil.disk_usage(directory).free < _AMPLE_BYTES:
+        raise DiskFullError(f"{directory} is nearly full")
+    yield
+
+
+def hold_space(directory: str) -> None:
+    """Record that another process fills a job's directory, which this one will remove."""
+    with _lock:
+        _held_bytes[directory] = 0
 
 
 def release_space(directory: str) -> None:

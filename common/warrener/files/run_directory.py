@@ -24,9 +24,9 @@ from warrener.core.system import try_reflink
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.permissions import create_private_directories, get_group, get_umask, set_group
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
-from warrener.fs.threads import raise_if_cancelled
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The directory in a run directory that has the checkpoints of jobs. It is not a part of the view."""

@@ -232,6 +232,10 @@ class RunFiles:
             self._remember(new)
         return found | new
 
+    def remember_stored(self, digest: str, manifest: Manifest) -> None:
+        """Spare the next job the reading of a manifest of outputs that has just been stored."""
+        self._remember({digest: Manifest.from_bytes(manifest.to_bytes())})
+
     def _remember(self, manifests: Mapping[str, Manifest]) -> None:
         if self._site.cached_entries > _MAX_CACHED_ENTRIES:
             self._site.manifests.clear()

@@ -29,7 +29,7 @@ import stat
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -37,7 +37,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.digests import DigestCache, get_signature, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
-from warrener.files.disk_space import release_space, reserve_space
+from warrener.files.disk_space import release_space, require_ample_space, reserve_space
 from warrener.files.manifest import (
     Entry,
     Manifest,
@@ -50,6 +50,8 @@ from warrener.files.manifest import (
     parse_entry,
 )
 from warrener.files.undeclared_files import make_room, replace_undeclared
+from warrener.fs.cancellation import raise_if_cancelled
+from warrener.fs.overlap import MIN_OVERLAPPED_BYTES, meanwhile
 from warrener.fs.safe_io import (
     Descriptor,
     open_for_append,
@@ -61,7 +63,6 @@ from warrener.fs.safe_io import (
     write_new_file,
 )
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import remove_tree
 from warrener.sdk.encoding import FAILURE_DIR
 
@@ -194,6 +195,17 @@ def open_store(site: SiteLayout, project: str) -> DirectoryStore:
     return DirectoryStore(site.get_store_dir(project), DigestCache(site.digests_dir))
 
 
+def fill_at_once(site: SiteLayout, ref: AttemptRef, project: str, plan: WorkspacePlan) -> None:
+    """Fill an attempt's directory in any process, or raise an error if the job might have to wait for something."""
+    if Workspace(site, ref, project).fill(plan, reserves_space=False):
+        raise FileNotFoundError("the store lacks some of the job's inputs")
+
+
+def collect_outputs(site: SiteLayout, ref: AttemptRef, project: str) -> CollectedOutputs:
+    """Call `Workspace.collect` in any process."""
+    return Workspace(site, ref, project).collect()
+
+
 def get_job_dir(site: SiteLayout, ref: AttemptRef, inputs: Iterable[str]) -> Path:
     """Return the private directory of a job with these declared inputs."""
     return site.get_attempt_work_dir(ref) / f"files/{_get_nesting(inputs)}"
@@ -225,10 +237,11 @@ class Workspace:
         self._linked: set[Entry] = set()
         self._taken: set[str] = set()
 
-    def fill(self, plan: WorkspacePlan, *, takes_contents: bool = False) -> set[str]:
+    def fill(self, plan: WorkspacePlan, *, takes_contents: bool = False, reserves_space: bool = True) -> set[str]:
         """Create the directory from nothing, unless the store lacks some contents.
 
-        With `takes_contents`, they are moved out of the store, which no other job may use.
+        With `takes_contents`, they are moved out of the store, which no other job may use. Unless this
+        process `reserves_space` for all jobs of its host, the disk must have plenty of it.
 
         Returns:
             The keys of the missing contents. The directory is complete only after a call that returns none.
@@ -257,7 +270,7 @@ class Workspace:
         self._linked = self._select_linked(inner, plan)
         copied = [entry for entry in files if entry not in self._linked and entry.key not in self._taken]
         make_room(self._site, 2 * sum(entry.size_bytes for entry in copied))
-        with reserve_space(self._path, copied, self._store):
+        with reserve_space(self._path, copied, self._store) if reserves_space else require_ample_space(self._path):
             missing = self._place(inner, "files", nesting, placed)
             missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}))
         if plan.support:
@@ -656,7 +669,11 @@ class _OutputScan:
             self._entries.append(entry)
         elif stat.S_ISREG(stats.st_mode):
             tag = compute_tag(name) if name in self._temporary else ""
-            digest = self._hash(path)
+            if stats.st_size < MIN_OVERLAPPED_BYTES:
+                digest = self._hash(path)
+            else:
+                with meanwhile(partial(_flush, path), stats.st_size):  # It has to reach the disk in any case.
+                    digest = self._hash(path)
             mode = entry.mode | 0o400
             self._entries.append(Entry(name, "file", mode, entry.mtime_ns, stats.st_size, digest, tag=tag))
             self.origins[name] = str(path)
@@ -773,6 +790,11 @@ def _create_directories(path: str) -> None:
             raise
     except FileNotFoundError:
         os.makedirs(path)
+
+
+def _flush(path: Path | str) -> None:
+    with suppress(PermissionError), open_resolved_fd(path) as file:  # Hashing makes the file readable only later.
+        os.fsync(file)
 
 
 def _refresh(path: Path | str) -> os.stat_result | None:

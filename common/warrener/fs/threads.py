@@ -6,13 +6,14 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
 from typing import ParamSpec, TypeVar
 
+from warrener.fs.cancellation import cancellation_check
+
 P = ParamSpec("P")
 T = TypeVar("T")
-_cancelled: ContextVar[list[bool] | None] = ContextVar("cancelled", default=None)
 
 
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -23,14 +24,13 @@ async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
     """
     cancelled = list[bool]()
     context = copy_context()
-    context.run(_cancelled.set, cancelled)
+    context.run(cancellation_check.set, partial(_raise_if, cancelled))
     future = asyncio.get_running_loop().run_in_executor(None, context.run, partial(func, *args, **kwargs))
     return await await_uninterruptibly(future, partial(cancelled.append, True))
 
 
-def raise_if_cancelled() -> None:
-    """Raise `asyncio.CancelledError` in a function of `run_in_thread` whose caller has been cancelled."""
-    if _cancelled.get():
+def _raise_if(cancelled: list[bool]) -> None:
+    if cancelled:
         raise asyncio.CancelledError
 
 

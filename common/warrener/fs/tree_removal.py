@@ -14,7 +14,7 @@ import errno
 import os
 import secrets
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -118,6 +118,18 @@ def remove_tree(path: str) -> None:
         trashed = generate_trash_name()
         os.rename(name, trashed, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
         _remove_directory((parent_fd,), trashed, lambda: None)
+
+
+def remove_trees(paths: Iterable[str]) -> None:
+    """Call `remove_tree` for each path. The first error is raised when all have been tried."""
+    errors = []
+    for path in paths:
+        try:
+            remove_tree(path)
+        except OSError as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
 
 
 def _remove_directory(parents: tuple[int, ...], name: str, on_file: FileCallback) -> bool:

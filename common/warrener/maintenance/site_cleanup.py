@@ -28,9 +28,9 @@ from warrener.files.run_directory import (
     update_run_directory,
 )
 from warrener.files.workspace import open_store
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
 from warrener.targets.attempt_dir import is_running
 from warrener.targets.environments.images import release_image

@@ -73,10 +73,17 @@ _import_callbacks: dict[str, Callable[[], None]] = {}
 _busy_threads: set[int] = set()
 
 
-def subscribe(events: frozenset[str], listener: Callable[[Access], None]) -> None:
-    """Pass the accesses of some events to a function, for the rest of this process."""
+def subscribe(events: frozenset[str], listener: Callable[[Access], None], *, is_first: bool = False) -> None:
+    """Pass the accesses of some events to a function, after the present listeners unless it `is_first`."""
     for event in events:
-        _want(event).append(listener)
+        listeners = _want(event)
+        listeners.insert(0 if is_first else len(listeners), listener)
+
+
+def unsubscribe(listener: Callable[[Access], None]) -> None:
+    """Stop passing accesses to a function."""
+    for listeners in _listeners.values():
+        listeners[:] = [other for other in listeners if other != listener]
 
 
 def call_on_import(module: str, function: Callable[[], None]) -> None:

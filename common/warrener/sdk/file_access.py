@@ -81,21 +81,19 @@ class FileWatcher:
     Args:
         workflow_dir: The workflow's directory, if this host has it.
         own_dir: The site's directory, whose files belong to Warrener.
-        declared: The task's `inputs` and `outputs`.
-        inputs: All paths that count as its inputs.
 
     Attributes:
         on_use: Is called with a path or a pattern and `is_write` before the function uses it, even after `finish`.
         on_test: Is called with a path whose existence the user's code tests, after `watch_existence_tests`.
     """
 
-    def __init__(self, workflow_dir: str | None, own_dir: str, declared: Sequence[str], inputs: Sequence[str]) -> None:
+    def __init__(self, workflow_dir: str | None, own_dir: str) -> None:
         self._roots = [workflow_dir, os.path.realpath(workflow_dir)] if workflow_dir else []
         self._private = [] if os.getcwd() in self._roots else [os.getcwd()]
         self._ignored = [own_dir, os.path.realpath(own_dir), "/dev", "/proc", "/sys"]
         self._ignored += [path for path in (sys.prefix, sys.base_prefix) if not _get_name(workflow_dir or "", [path])]
-        self._declared = [*map(self._shorten, declared)]
-        self._inputs = {*map(self._shorten, inputs)}
+        self._declared = list[str]()
+        self._inputs = set[str]()
         self._arguments = set[str]()
         self._read = set[str]()
         self._searched = set[str]()
@@ -109,6 +107,12 @@ class FileWatcher:
         self.on_test: Callable[[str], None] | None = None
         self._directory_kinds: dict[str, str] = {}
         subscribe(FILE_EVENTS | SEARCH_EVENTS | SPAWN_EVENTS | FORK_EVENTS, self._record)
+
+    def declare(self, declared: Sequence[str], inputs: Sequence[str]) -> None:
+        """Start a job, given its task's `inputs` and `outputs`, and all paths that count as its inputs."""
+        self._declared = [*map(self._shorten, declared)]
+        self._inputs = {*map(self._shorten, inputs)}
+        self._started_s = time.time() - _CLOCK_SLACK_S
 
     def watch_existence_tests(self, code_dir: str) -> None:
         """Also notice when the code in a directory asks whether a file exists, for which Python has no audit event."""

@@ -44,6 +44,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from warrener.sdk import task_run
+from warrener.sdk.audit_events import unwatched
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import (
     CHANGED_ARGUMENTS,
@@ -82,7 +83,7 @@ COMMAND_LINE_FILE = ".command-line"
 EXECUTOR_SUFFIX = "_executor"
 """Ends the name of a pickled function that an `Executor` calls. See `is_executor_call`."""
 BOOTSTRAP = """\
-import sys
+import os, sys
 sys.path[:] = filter(None, sys.path)
 installed = next(filter(None, (finder.find_spec("warrener", None) for finder in sys.meta_path)), None)
 sys.path[:] = [sys.argv[1], *sys.path, sys.argv.pop(1) + "/fallback"]
@@ -90,13 +91,17 @@ import warrener
 warrener.__path__.extend(installed and installed.submodule_search_locations or ())
 import warrener.core
 warrener.core.__path__.extend(path + "/core" for path in warrener.__path__[1:])
-from warrener.sdk.job_main import main
-del installed, warrener
+if "WARRENER_PRELOAD" in os.environ:
+    from warrener.runner.function_server import main
+else:
+    from warrener.sdk.job_main import main
+del installed, os, warrener
 main()
 """
 """The script for `python -c`. Its argument is the directory with the worker's copy of this package.
 
-The rest of Warrener comes from the environment, if it is installed there.
+The rest of Warrener comes from the environment, if it is installed there. With `WARRENER_PRELOAD`, the process becomes
+a server for such jobs.
 """
 
 _CLOCK_SLACK_S = 0.05
@@ -104,6 +109,10 @@ _CLOCK_SLACK_S = 0.05
 _MAX_MESSAGE_LENGTH = 4_000
 _MAX_NAMED_FILES = 3
 _VARARGS_FLAG = 0x04
+_ATTEMPT_VARIABLES = frozenset(
+    f"WARRENER_{name}" for name in ("TASK", "ATTEMPT", "OUTPUT", "PROGRESS", "LAST_PROGRESS", "CHECKPOINT", "RESUME")
+)
+"""The variables that differ between the calls of a run. A top level that reads one cannot be shared."""
 _LOCK_HINT = (
     "Every task imports the module again, while its caller has locked this database. Open and close the connection "
     "inside the tasks, or use read_only=True everywhere. "
@@ -189,6 +198,8 @@ class FunctionCall:
 
     _effects: JobEffects
     _finder: _PackageFinder
+    _watcher: FileWatcher
+    _directory_after_import: str
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request = request
@@ -216,21 +227,63 @@ class FunctionCall:
         self._argument_paths: list[str] = []
         self._list_changed_arguments: Callable[[], list[Any]] = list
         self.notebook_classes: dict[str, Any] = {}
+        self.shared_generators: list[Any] = []
+        """The random generators of libraries that other calls have too, because they continue from the same import."""
 
     def prepare(self, on_import: Callable[[Any], None] | None = None) -> FileWatcher:
         """Prepare the process for the user's code, and return the watcher of its files.
 
         `on_import` is called with each of the user's modules when it has been imported.
         """
+        self._start_watching(on_import)
+        self._declare_files()
+        return self._watcher
+
+    def _start_watching(self, on_import: Callable[[Any], None] | None) -> None:
         request = self._request
         self._prepare_imports(on_import)
-        with open(os.path.join(request["support"], "inputs"), "rb") as file:
-            self._inputs = json.load(file)
-        declared = [*request["inputs"], *request["outputs"]]
-        watcher = FileWatcher(request["directory"], request["site"], declared, [*self._inputs, *self._origins.values()])
+        self._watcher = FileWatcher(request["directory"], request["site"])
         if request["is_strict"]:
-            watcher.watch_existence_tests(self._code)
-        return watcher
+            self._watcher.watch_existence_tests(self._code)
+
+    def _declare_files(self) -> None:
+        request = self._request
+        with unwatched(), open(os.path.join(request["support"], "inputs"), "rb") as file:
+            self._inputs = json.load(file)
+        self._watcher.declare([*request["inputs"], *request["outputs"]], [*self._inputs, *self._origins.values()])
+
+    def _guard_imports(self, refuse: Callable[[str], NoReturn]) -> None:
+        from warrener.sdk.job_effects import JobEffects  # Services import this module for its constants.
+
+        self._effects = JobEffects(self._request, self.locate_caller, refuse)
+        self._effects.guard_imports()
+
+    def import_for_others(self, imports_dir: str, refuse: Callable[[str], NoReturn]) -> str:
+        """Import the function, so that forked processes can `run` calls. Return why they must not, if so.
+
+        `imports_dir` has the values of the caller's import, if the calls take them.
+        """
+        from warrener.sdk.caller_state import ImportValues
+
+        with suppress(FileNotFoundError), open(os.path.join(self._code, CATALOG_FILE), "rb") as file:
+            if names := _ATTEMPT_VARIABLES.intersection(json.load(file).get("words", ())):
+                return f"a use of {min(names)}"
+        self._start_watching(None)
+        self.take_constants_from(ImportValues(imports_dir) if imports_dir else None)
+        self._guard_imports(refuse)
+        self.load_function()
+        self._directory_after_import = os.getcwd()
+        return "changed files or a started program" if self._effects.has_import_effects else ""
+
+    def _continue_from(self, imported: FunctionCall) -> None:
+        self._directory, self._origins, self._finder = imported._directory, imported._origins, imported._finder
+        self._watcher, self._effects = imported._watcher, imported._effects
+        self.shared_generators = imported.shared_generators
+        self._declare_files()
+        with unwatched():
+            self.take_constants_from(self.find_callers_imports())
+            self._effects.continue_with(self._request, self.locate_caller, _refuse)
+        os.chdir(imported._directory_after_import)
 
     def load_function(self) -> Any:
         """Import the function, and return it."""
@@ -288,17 +341,18 @@ class FunctionCall:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
 
-    def run(self) -> dict[str, Any]:
-        """Call the function, and return the job's answer."""
-        from warrener.sdk.job_effects import JobEffects  # Services import this module for its constants.
-
+    def run(self, imported: FunctionCall | None = None) -> dict[str, Any]:
+        """Call the function, and return the job's answer. `imported` has done `import_for_others` in this process."""
         request = self._request
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
         given = list_file_versions(self._arguments)
-        watcher = self.prepare()
-        self.take_constants_from(self.find_callers_imports())
-        self._effects = JobEffects(request, self.locate_caller, _refuse)
-        self._effects.guard_imports()
+        if imported is None:
+            self.prepare()
+            self.take_constants_from(self.find_callers_imports())
+            self._guard_imports(_refuse)
+        else:
+            self._continue_from(imported)
+        watcher = self._watcher
         self._effects.check_packaged_files(has_run=False)
         function = self.load_function()
         own_variables = self._take_caller_state()
@@ -340,7 +394,7 @@ class FunctionCall:
         plain = getattr(function, "function", function)
         names = (name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in self._origins)
         namespaces = [getattr(plain, "__globals__", {}), *(vars(sys.modules[n]) for n in names if n in sys.modules)]
-        variables = [value for namespace in namespaces for value in namespace.values()]
+        variables = [*self.shared_generators, *(value for namespace in namespaces for value in namespace.values())]
         for cell in getattr(plain, "__closure__", None) or ():
             with suppress(ValueError):  # It is empty.
                 variables.append(cell.cell_contents)

@@ -28,6 +28,7 @@ from warrener.sdk.journal import (
     is_file,
     iter_tree,
 )
+from warrener.sdk.packaged_files import PackagedFiles
 from warrener.sdk.side_effects import EffectWatcher, is_in_import, is_inside, select_open
 from warrener.sdk.sqlite_statements import watch_databases
 
@@ -53,7 +54,17 @@ class JobEffects(EffectWatcher):
         """Those that the imports have connected to."""
         self._at_spawn: tuple[str, list[str]] | None = None
         """The first line of an import that has started a program, and the files of calls that existed then."""
+        self.has_import_effects = False
+        """Whether the imports have done something that could be refused when they are executed again."""
         super().__init__(request, locate_caller)
+
+    def continue_with(
+        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+    ) -> None:
+        """Go on for another job, which has been forked after the imports."""
+        self._request, self._locate_caller, self._refuse = request, locate_caller, refuse
+        self._real_directories.clear()
+        self.packaged = PackagedFiles(request, refuse)
 
     def guard_imports(self) -> None:
         """Start watching. Call this once in a process, before its imports."""
@@ -113,6 +124,7 @@ class JobEffects(EffectWatcher):
             self._journal.note_one(self._request["attempt"], self._request["writer"], path, use)
 
     def _guard(self, path: str, use: str) -> None:
+        self.has_import_effects |= use in (REPLACED, DELETED, UPDATED, SPAWNED)
         if use == UPDATED:
             self._databases.add(path)
         if use == SPAWNED:

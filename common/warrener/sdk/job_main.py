@@ -5,34 +5,36 @@ from __future__ import annotations
 import json
 import os
 import sys
+from typing import Any
 
 from warrener.sdk.job import CALL_ENV_PREFIX, FunctionCall, is_executor_call, write_answer
 
 
-def main() -> None:
-    """Run the call that the environment describes, and exit."""
-    if "WARRENER_PRELOAD" in os.environ:
-        from warrener.sdk import preload
+def take_request() -> dict[str, Any]:
+    """Remove the description of the call from the environment, and return it."""
+    parts = list[str]()
+    while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
+        parts.append(os.environ.pop(name))
+    request: dict[str, Any] = json.loads("".join(parts))
+    return request
 
-        preload.serve(main)
-        os._exit(0)
-    if sys.argv[1:2] == ["worker"]:
+
+def main(imported: FunctionCall | None = None) -> None:
+    """Run the call that the environment describes, and exit. See `FunctionCall.run` for `imported`."""
+    if imported is None and sys.argv[1:2] == ["worker"]:
         from warrener.sdk import worker_process
 
         worker_process.main()
-    parts = list[str]()
     output = os.environ["WARRENER_OUTPUT"]
     process = os.getpid()
-    while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
-        parts.append(os.environ.pop(name))
-    request = json.loads("".join(parts))
+    request = take_request()
     call = FunctionCall(request)
     try:
         if request.get("is_workflow_function"):
             from warrener.sdk.driver_process import DriverProcess
 
             DriverProcess(call, request).run()
-        answer = call.run()
+        answer = call.run(imported)
         details = ""
     except BaseException as error:
         if os.getpid() != process:

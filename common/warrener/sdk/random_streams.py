@@ -9,10 +9,13 @@ Every job imports this module, which therefore imports no generator itself.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable, Mapping
 from importlib import import_module
 from typing import Any
+
+from warrener.sdk.user_modules import is_user_module
 
 _GENERATOR_CLASSES = (("random", "Random"), ("numpy.random", "RandomState"), ("numpy.random", "Generator"))
 
@@ -20,6 +23,54 @@ _GENERATOR_CLASSES = (("random", "Random"), ("numpy.random", "RandomState"), ("n
 def is_generator(value: object) -> bool:
     """Return whether a value is a random number generator of the standard library or of NumPy."""
     return any(type(value) is getattr(sys.modules.get(module), name, None) for module, name in _GENERATOR_CLASSES)
+
+
+def list_library_generators(modules: Iterable[Any]) -> list[Any]:
+    """Return the generators that some installed modules keep in their variables, apart from the global ones."""
+    classes = {getattr(sys.modules.get(module), name, None) for module, name in _GENERATOR_CLASSES}
+    shared = [sys.modules[name].random.__self__ for name in ("random", "numpy.random") if name in sys.modules]
+    libraries = (one for one in modules if isinstance(one, type(sys)) and not is_user_module(one))
+    found = (value for module in libraries for value in [*vars(module).values()] if type(value) in classes)
+    return [value for value in found if not any(value is one for one in shared)]
+
+
+class GlobalGenerators:
+    """Gives a forked process the global generators that its own import would have left: seeded, or else random."""
+
+    def __init__(self) -> None:
+        self._mark = 0.0
+        self._state: Any = None
+
+    def mark(self) -> None:
+        """Prepare `keep_seeded`. Seeding discards the second of two normal deviates, which nothing else notices."""
+        random = import_module("random")
+        random.seed()
+        random.gauss(0, 1)
+        self._mark = random.getstate()[2]
+
+    def keep_seeded(self) -> None:
+        """Remember the state of `random` if an import has seeded it. A fork would replace it."""
+        state = import_module("random").getstate()
+        self._state = None if state[2] == self._mark else state
+
+    def restore(self) -> None:
+        """Set the generators after a fork."""
+        if self._state is not None:
+            import_module("random").setstate(self._state)
+        if (numpy_random := sys.modules.get("numpy.random")) is not None and not _is_seeded(numpy_random):
+            _seed_afresh(numpy_random)
+
+
+def _is_seeded(numpy_random: Any) -> bool:
+    generator = getattr(numpy_random, "get_bit_generator", object)()
+    return getattr(generator, "seed_seq", True) is None  # `seed` removes it.
+
+
+def _seed_afresh(numpy_random: Any) -> None:
+    """Give NumPy's global generator a random state, after which it still counts as not seeded."""
+    state = numpy_random.get_state()
+    key = import_module("numpy").frombuffer(os.urandom(state[1].nbytes), state[1].dtype)
+    numpy_random.set_state((state[0], key, len(key)))
 
 
 def read_seeds() -> dict[str, str]:
@@ -77,10 +128,9 @@ def seed_workflow(run_id: str, *, is_imported: bool) -> None:
     """Seed the global generators before the workflow's module is imported, and afterwards any that it has loaded."""
     if not is_imported:
         import_module("random").seed(run_id)
-    if (numpy := sys.modules.get("numpy")) is not None:
-        generator = getattr(numpy.random, "get_bit_generator", object)()
-        if not is_imported or getattr(generator, "seed_seq", True) is not None:  # It is None after `seed`.
-            numpy.random.seed([*_derive_seed(0, run_id)])
+    numpy = sys.modules.get("numpy")
+    if numpy is not None and not (is_imported and _is_seeded(numpy.random)):
+        numpy.random.seed([*_derive_seed(0, run_id)])
 
 
 def _derive_seed(state: object, name: str) -> bytes:

@@ -37,9 +37,9 @@ from warrener.sdk.encoding import (
     drop_hidden_arguments,
 )
 from warrener.sdk.file_access import iter_paths
+from warrener.sdk.finalization import finalize
 from warrener.sdk.job import FunctionCall, add_changes, bind_positional, configure_logging
 from warrener.sdk.job_effects import JOB_EVENTS, WorkerCallEffects
-from warrener.sdk.preload import finalize
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES
 from warrener.sdk.side_effects import UNKNOWN_CALL

@@ -19,13 +19,13 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, RunId
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """The default timeout of a job's `after` command."""
@@ -133,6 +133,33 @@ class JobResourceUsage(NamedTuple):
     written_bytes: int | None = None
 
 
+class SharedImport(NamedTuple):
+    """The import of a user's module from which several calls can continue. See `warrener.runner.function_server`.
+
+    Attributes:
+        run: The run of the calls.
+        key: Is equal for those that can share the import, given that they have the same variables and resources.
+        imports_dir: The directory with the values of the caller's import, if the calls take them.
+        is_kept: Whether the worker will release the import. Otherwise it ends when it has been idle for a while.
+    """
+
+    run: RunId
+    key: tuple[str, ...]
+    imports_dir: str
+    is_kept: bool
+
+
+class Preload(NamedTuple):
+    """The installed modules with which a function's module starts, and the import of that module, if it is shared."""
+
+    libraries: Sequence[str]
+    shared: SharedImport | None = None
+
+
+class StagingDeclinedError(Exception):
+    """A job's `stage` has failed or has taken too long. Nothing has started, and the worker must stage the job."""
+
+
 @dataclass(frozen=True, slots=True)
 class Job:
     """A command to run on a target.
@@ -181,7 +208,7 @@ class Job:
     sandbox: Sequence[str] = ()
     """The result of `Sandbox.build_command`, if the commands must run in a sandbox. Only the local target gets one."""
     own_dirs: Sequence[str] = ()
-    """The job's own directories, if `warrener.targets.host_limits` applies to it. Only the local target gets them."""
+    """The job's own directories, if `warrener.runner.host_limits` applies to it. Only the local target gets them."""
     max_processes: int | None = None
     """With `own_dirs`, how many processes and threads all jobs of the worker's user may have together."""
     resources: JobResources = DEFAULT_RESOURCES
@@ -190,8 +217,12 @@ class Job:
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
     config: Mapping[str, Any] = field(default_factory=dict)
     """The target's `config` from the targets file, as JSON. `TargetProvider.config_model` has validated it."""
-    preload: Sequence[str] | None = None
-    """For a function job, the modules that a target may import once for all such jobs. See `warrener.sdk.preload`."""
+    preload: Preload | None = None
+    """For a function job, what a target may import once for many such jobs."""
+    stage: Callable[[], None] | None = None
+    """Gives the job its inputs, if that has not been done. Only the local target gets one, and may pickle it."""
+    collect: Callable[[], object] | None = None
+    """Stores the job's outputs. The local target may pickle it, and call it if the job has succeeded."""
     name: str = ""
     """`WORKFLOW.TASK`, for people who list the target's jobs. It is not unique, and may contain any character."""
     project: str = DEFAULT_PROJECT
@@ -333,7 +364,10 @@ class JobFinished:
     warning: str = ""
     """What the user should know about how the target has run the job."""
     is_silent: bool = False
-    """Whether the job is known to have left no log, no result and no progress, so that nothing has to be read."""
+    """Whether the job is known to have left no log, no progress and only this `result`, so nothing has to be read."""
+    result: bytes = b""
+    collected: str = ""
+    """The JSON of what the job's `collect` has returned, if the target has called it."""
 
 
 class JobLost(NamedTuple):

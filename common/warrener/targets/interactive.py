@@ -14,10 +14,10 @@ import threading
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from warrener.targets.attempt_dir import create_directories, encode_spec, write_job_files
+from warrener.runner.container import Engine, explain_start_error, prepare_mounts
+from warrener.runner.files import parse_spec
+from warrener.targets.attempt_creation import create_directories, encode_spec, write_job_files
 from warrener.targets.base import Job
-from warrener.targets.container_runner import Engine, explain_start_error, prepare_mounts
-from warrener.targets.runner import parse_spec
 
 
 def offer_through_pipe(path: Path, data: bytes) -> None:

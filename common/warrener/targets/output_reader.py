@@ -1,4 +1,4 @@
-"""Reads the log files that `warrener.targets.runner.JobOutputRecorder` writes, during a job and after it.
+"""Reads the log files that `warrener.runner.output` writes, during a job and after it.
 
 The job may have modified or replaced the files. Unreadable parts are skipped, and a read never returns more bytes than
 requested.
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from warrener.fs.safe_io import open_directory, open_regular_fd, open_regular_file
-from warrener.targets.attempt_dir import OUTPUT_FILE, PROGRESS_FILE, get_output_dir
+from warrener.targets.attempt_creation import OUTPUT_FILE, PROGRESS_FILE, get_output_dir
 from warrener.targets.base import JobOutputChunk
 
 _STREAMS: Final[tuple[Literal["stdout", "stderr"], ...]] = ("stdout", "stderr")

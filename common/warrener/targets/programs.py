@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 
+from warrener.core.shell_and_paths import find_program
 from warrener.files.base import Program
 from warrener.files.digests import DigestCache, get_signature, is_settled
 from warrener.fs.safe_io import open_regular_fd
@@ -62,15 +63,6 @@ def hash_file(path: str, digests: DigestCache) -> str:
         stats = os.fstat(file)
     compute = _hash_file if is_settled(stats) else _hash_file.__wrapped__
     return compute(path, get_signature(stats), digests)
-
-
-def find_program(name: str, path: str) -> str:
-    """Return the first executable file with a name in a search path, or an empty string. This blocks."""
-    for directory in path.split(":"):
-        program = f"{directory or '.'}/{name}"
-        if os.access(program, os.X_OK) and os.path.isfile(program):
-            return program
-    return ""
 
 
 @lru_cache(maxsize=4096)

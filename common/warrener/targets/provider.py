@@ -275,6 +275,7 @@ class LocalTargetProvider(TargetProvider):
         except OSError as error:
             raise InvalidSettingsError(f"WARRENER_CGROUP is {self.settings.cgroup!r}: {error}") from error
         self._target = LocalTarget(self.site.attempts_dir, cgroups)
+        self._target.start_early()
         return self._target
 
     async def check(self) -> Sequence[DoctorFinding]:

@@ -19,7 +19,10 @@ from typing import Any, Final
 
 from warrener.core import system
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.targets import runner
+from warrener.runner.files import FILE_TYPE, REGULAR, parse_spec, write_all, write_atomically
+from warrener.runner.job import ERRNO_MESSAGES, JobRunner
+from warrener.runner.output import JobOutputRecorder
+from warrener.runner.processes import RECEIVED_SIGNALS, send_signal, set_up_process
 from warrener.targets.redaction import SecretRedactor, StreamRedactor
 
 # pathlib is slow to import.
@@ -56,7 +59,7 @@ def format_log_line(kind: str, offset: int, data: bytes) -> bytes:
     return b"%s\t%d\t%s\t\n" % (kind.encode(), offset, data.decode("latin-1").encode("unicode_escape"))
 
 
-class PodLogWriter(runner.JobOutputRecorder):
+class PodLogWriter(JobOutputRecorder):
     """Writes the start of a job's output to the container's log at once, and its end when the job has finished.
 
     Attributes:
@@ -87,7 +90,7 @@ class PodLogWriter(runner.JobOutputRecorder):
         line = format_log_line(kind, offset, data)
         self.log_bytes += len(line) + _LINE_OVERHEAD_BYTES
         with suppress(OSError):  # A container runtime that is restarting must not stop the job.
-            runner.write_all(1, line)
+            write_all(1, line)
 
     def _add(self, stream: int, data: bytes) -> None:
         offset = self.output_bytes[stream]
@@ -113,20 +116,20 @@ class PodLogWriter(runner.JobOutputRecorder):
             offset += len(line)
 
 
-class PodJobRunner(runner.JobRunner):
+class PodJobRunner(JobRunner):
     """Runs a job's steps between the transfers of its files.
 
     Args:
         job: The content of the job's file. See `protocol.build_secret_data`.
         image_env: The variables that the container was started with.
-        wakeup: The descriptor from `runner.set_up_process`.
+        wakeup: The descriptor from `set_up_process`.
     """
 
     _command_oom_score = b"1000"  # The kubelet may have given the runner almost as much.
 
     def __init__(self, job: dict[str, Any], image_env: dict[bytes, bytes], wakeup: int) -> None:
         secrets = [os.fsencode(f"{name}={value}") for name, value in job["secrets"].items()]
-        super().__init__(runner.parse_spec(os.fsencode(job["spec"])), secrets, wakeup)
+        super().__init__(parse_spec(os.fsencode(job["spec"])), secrets, wakeup)
         self._job = job
         self._env = image_env | self._env
         self._redactor = SecretRedactor(job["secrets"].values())
@@ -137,11 +140,6 @@ class PodJobRunner(runner.JobRunner):
         self._progress_count = 0
         self._files_key = ""
         self._usage.include_container()
-
-    @property
-    def has_succeeded(self) -> bool:
-        """Whether the main command has exited with 0, and nothing has stopped the job."""
-        return self._get_exit_code() == 0 and self._stop_reason is None and self._error is None
 
     def run(self) -> str:
         """Run the job, and return the termination message."""
@@ -200,7 +198,7 @@ class PodJobRunner(runner.JobRunner):
         while not _is_terminating() and reading not in select.select([reading, self._wakeup], [], [])[0]:
             self._read_signals()
         if _is_terminating():
-            runner.send_signal(child, signal.SIGKILL)
+            send_signal(child, signal.SIGKILL)
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         with open(reading, errors="replace") as pipe:
             text = pipe.read()
@@ -221,7 +219,7 @@ class PodJobRunner(runner.JobRunner):
 
     def _read_exec_error(self) -> str | None:
         error = super()._read_exec_error()
-        if error is None or b"/" in self._argv[0] or not error.endswith(runner.ERRNO_MESSAGES[2]):
+        if error is None or b"/" in self._argv[0] or not error.endswith(ERRNO_MESSAGES[2]):
             return error
         if self._argv[0] == b"python3":
             return "the task's image has no python3; set `container` to an image with Python, such as python:3.12-slim"
@@ -296,12 +294,12 @@ class PodJobRunner(runner.JobRunner):
 
 
 def _is_terminating() -> bool:
-    return signal.SIGTERM in runner.RECEIVED_SIGNALS
+    return signal.SIGTERM in RECEIVED_SIGNALS
 
 
 def _open_regular_file(path: bytes) -> int:
     file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    if os.fstat(file).st_mode & runner.FILE_TYPE != runner.REGULAR:
+    if os.fstat(file).st_mode & FILE_TYPE != REGULAR:
         os.close(file)
         raise OSError(0, "it is not a regular file")
     return file
@@ -322,14 +320,14 @@ def main(job_file: str, scratch_dir: str, message_file: str) -> int:
     image_env = dict(record.partition(b"=")[::2] for record in system.read_environment(os.getpid()))
     # This keeps the job, even as root, from this process's memory and descriptors, and so from the container's log.
     system.set_inspectable(enabled=False)
-    wakeup = runner.set_up_process()
+    wakeup = set_up_process()
     for number in (signal.SIGINT, signal.SIGQUIT):  # An image can choose another stop signal.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))
     os.environ.setdefault("SSL_CERT_FILE", os.path.join(os.path.dirname(sys.executable), "certificates.pem"))
     for name in ("runner", "out", "tmp"):
         os.makedirs(os.path.join(scratch_dir, name))
     os.chdir(os.path.join(scratch_dir, "runner"))
-    runner.write_atomically("lease", "inf")
+    write_atomically("lease", "inf")
     temp_dir = os.fsencode(os.path.join(scratch_dir, "tmp"))
     image_env = {name: value for name, value in image_env.items() if not name.startswith(b"WARRENER_STORAGE_")}
     image_env = {b"USER": b"user", **image_env, b"HOME": temp_dir, b"TMPDIR": temp_dir}

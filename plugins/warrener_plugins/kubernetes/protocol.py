@@ -33,7 +33,8 @@ from typing import Any, Final, Literal, NamedTuple, cast
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.fs.safe_io import split_relative_path
-from warrener.targets.attempt_dir import encode_records, encode_spec, parse_exit_report
+from warrener.targets.attempt_creation import encode_records, encode_spec
+from warrener.targets.attempt_dir import parse_exit_report
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobFinished, JobLost
 from warrener_plugins.kubernetes import pod_runner
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.targets.attempt_dir import prepare_checkpoint
+from warrener.targets.attempt_creation import prepare_checkpoint
 from warrener.targets.base import ContainerMount, Job
 
 _MAX_MOUNTS: Final = 100

@@ -181,10 +181,8 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
     site = get_site(settings)
     access = LocalAccess.from_settings(settings)
     urls = UrlInputFetcher(settings)
-    with (
-        closing(LocalTarget(site.attempts_dir)) as target,
-        closing(LocalJobHost(site, access, settings.host)) as host,
-    ):
+    with closing(LocalTarget(site.attempts_dir)) as target:
+        host = LocalJobHost(site, access, settings.host, target.remove_trees)
         name = get_worker_name(settings, TaskKind.JOB)
         files = JobFiles(host, SiteFiles(site, gateway=settings.gateway_url), access, urls)
         executor = StubbingJobExecutor(

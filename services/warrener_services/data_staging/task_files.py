@@ -25,9 +25,10 @@ from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import TransferOwner, TransferSourceFile
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir, open_source
 from warrener.files.transfers.directory_listing import DirectoryEntry
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.permissions import get_umask
 from warrener.fs.safe_io import read_regular_file, write_atomically
-from warrener.fs.threads import acquire_in_thread, raise_if_cancelled, run_in_thread
+from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.fs.tree_removal import remove_entry
 from warrener.messages.files import TaskFiles
 from warrener.worker.executor import AssignedAttempt

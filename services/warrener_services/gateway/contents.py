@@ -29,9 +29,10 @@ from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, InvalidManifestError, Manifest
 from warrener.files.uploads import iter_range
 from warrener.files.workspace import open_store
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.safe_io import close_on_fork, open_regular_fd, try_lock
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 
 FULL_DISK_MESSAGE = (

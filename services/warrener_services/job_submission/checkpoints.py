@@ -16,9 +16,10 @@ from warrener.files.base import MissingContentError
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import iter_project_files
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.permissions import create_private_directories
 from warrener.fs.safe_io import open_resolved_file
-from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.job_builder import get_checkpoint_dir

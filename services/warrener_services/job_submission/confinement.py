@@ -16,7 +16,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.attempt_dir import get_output_dir
+from warrener.targets.attempt_creation import get_output_dir
 from warrener.targets.base import ContainerMount
 from warrener.targets.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
 from warrener.targets.environments.images import SIF_NAME, get_engine_marker

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
@@ -192,6 +192,10 @@ class DriverProcesses:
         if process.assignment is not None:
             async with process.lease_lock:
                 await self._jobs.extend_lease(process.started.handle, until_s)
+
+    def has_run(self, run: RunId) -> bool:
+        """Return whether one of the processes belongs to a run."""
+        return any(ref.run == run for refs in (self._idle, self._active) for ref in refs)
 
     def list_waiting(self) -> list[AttemptRef]:
         """Return the latest turn of each process that is waiting for its next one."""

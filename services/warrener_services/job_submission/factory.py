@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 
 from warrener.config.dynamic import get_effective_settings
@@ -16,6 +16,7 @@ from warrener.files.relay import register_host
 from warrener.files.run_files import SiteFiles
 from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Target
+from warrener.targets.local import LocalTarget
 from warrener.targets.provider import TargetProvider
 from warrener.targets.site_files import open_site_files
 from warrener.worker.startup import get_site
@@ -61,7 +62,8 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         stores = await stack.enter_async_context(open_site_files(settings, site))
         url_inputs = await stack.enter_async_context(UrlInputFetcher(settings))
         host = await stack.enter_async_context(open_remote_host(provider, target, stores))
-        host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
+        remove_trees = target.remove_trees if isinstance(target, LocalTarget) else None
+        host = host or LocalJobHost(site, access, settings.host, remove_trees)
         environments = None
         if stores.storage is not None:
             from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk

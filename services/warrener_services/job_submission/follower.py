@@ -64,8 +64,11 @@ class HostAccess(NamedTuple):
         return cls(MAX_REMOTE_POLL_INTERVAL_S, can_be_unreachable=True, readers=readers, is_detached=is_detached)
 
 
-class _EmptyReader:
-    """The `JobOutputReader` of a job that has left nothing. It never blocks."""
+class _SilentReader:
+    """The `JobOutputReader` of a job that has left at most a known result. It never blocks."""
+
+    def __init__(self, result: bytes) -> None:
+        self._result = result
 
     def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:  # noqa: ARG002
         return ()
@@ -73,8 +76,8 @@ class _EmptyReader:
     def skip_to_tail(self, tail_bytes: int) -> None:
         pass
 
-    def read_result(self, max_bytes: int) -> bytes | None:  # noqa: ARG002
-        return None
+    def read_result(self, max_bytes: int) -> bytes | None:
+        return self._result[:max_bytes] or None
 
     def read_progress(self) -> str:
         return ""
@@ -145,7 +148,7 @@ class JobFollower:
         try:
             if isinstance(ended, JobFinished) and ended.is_silent:
                 self.progress.set_wait_reason(None)
-                return then(_EmptyReader())
+                return then(_SilentReader(ended.result))
             return await self._read(partial(then, self._reader), ended=True)
         finally:
             self.progress.stop_timeout()

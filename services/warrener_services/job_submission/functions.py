@@ -16,7 +16,7 @@ import marshal
 import os
 import secrets
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib import resources
@@ -26,10 +26,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from cachetools import LRUCache
+from cachetools import LRUCache, TTLCache
 
 from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
+from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_url
 from warrener.core.utf8_mode import get_utf8_variables
@@ -41,18 +42,20 @@ from warrener.files.workspace import format_names, get_job_dir
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.caller_state import format_own_variables
+from warrener.sdk.caller_state import IMPORTS_DIR, format_own_variables
 from warrener.sdk.encoding import (
     CONTENT_FILE,
+    FUNCTION_ARGUMENT,
     STATE_ARGUMENT,
+    VALUE,
     VALUES_DIR,
     SerializationError,
     get_digest,
     iter_references,
 )
-from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX, is_executor_call
+from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, is_executor_call
 from warrener.sdk.storage import ValueStore
-from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader
+from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
@@ -74,19 +77,35 @@ PRIVATE_DIRECTORY_WARNING = (
     "it ran in a private directory with only its code, its inputs and the files that its arguments name, because its "
     "host cannot see the workflow's directory; set workdir='private' to do so on every host"
 )
+_INSTALLATION_CHECK_S = 1.0
+"""For how long the calls of a run rely on an earlier one to have checked their code."""
 _MAX_MATCHES = 100_000
 _ENV_VALUE_CHARS = 100_000
 """Linux limits one environment variable to 128 KiB."""
 
 
 class FunctionJobs:
-    """Implements `JobKind` for functions. `remote_python` is the interpreter on a host with its own file system."""
+    """Implements `JobKind` for functions.
 
-    def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
+    Args:
+        job_files: The files of the worker's jobs.
+        remote_python: The interpreter on a host with its own file system.
+        is_driver_here: Returns whether this worker has the process of a run's workflow function.
+    """
+
+    def __init__(
+        self,
+        job_files: JobFiles,
+        remote_python: str = "python3",
+        *,
+        is_driver_here: Callable[[RunId], bool] = lambda _: False,
+    ) -> None:
         self._files = job_files
         self._site = job_files.stores.site
         self._remote_python = remote_python
         self._preloaded = LRUCache[tuple[str | None, str], tuple[str, ...]](256)
+        self._installed: TTLCache[tuple[RunId, str], None] = TTLCache(256, _INSTALLATION_CHECK_S)
+        self._is_driver_here = is_driver_here
 
     def get_support_dir(self, dispatch: Dispatch) -> Path:
         """Return where a job finds the entries of `list_support`."""
@@ -150,9 +169,9 @@ class FunctionJobs:
         is_reachable = self._files.host.is_local and self._files.sandbox is None and not dispatch.is_confined
         return self._files.writes.open_journal(dispatch.chain_id).directory if is_reachable else ""
 
-    async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
+    async def choose_preload(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Preload | None:
         """Return the `preload` of a job with installed code, or None if it needs a new interpreter."""
-        is_special = job.secrets or job.before or job.after or spec.setup or spec.modules
+        is_special = job.before or job.after or spec.setup or spec.modules
         has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
         if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:
             return None
@@ -161,7 +180,23 @@ class FunctionJobs:
         if modules is None:
             code_dir = self.get_code_dirs(dispatch, spec)["code"]
             modules = self._preloaded[key] = await run_in_thread(list_preloaded_modules, code_dir, spec.function)
-        return modules
+        return Preload(modules, self._describe_shared_import(dispatch, spec, job))
+
+    def _describe_shared_import(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> SharedImport | None:
+        """Return the import from which a job continues, if plain Python would import its module only once."""
+        module = (spec.function or "").partition(":")[0]
+        is_call = (spec.gets_upstream and module != PICKLED_MODULE) or is_executor_call(spec.function or "")
+        is_private = job.directory == get_job_dir(self._files.host.site, dispatch.ref, spec.inputs)
+        journal = self._get_journal_dir(dispatch)
+        if not is_call or is_private or spec.is_workflow_function or FUNCTION_ARGUMENT in spec.kwargs or not journal:
+            return None
+        state = spec.kwargs.get(STATE_ARGUMENT, {})
+        state = state.get(VALUE, state) if isinstance(state, dict) else None
+        if not isinstance(state, dict):
+            return None
+        imports_dir = state.get("imports", f"{journal}/{IMPORTS_DIR}")
+        key = (spec.code or "", spec.function or "" if module == PICKLED_MODULE else module, str(job.directory))
+        return SharedImport(dispatch.run, key, str(imports_dir), self._is_driver_here(dispatch.run))
 
     def list_readable_dirs(self, dispatch: Dispatch, spec: JobSpec) -> list[Path]:
         sdk_dir = self.get_code_dirs(dispatch, spec)["sdk"]
@@ -193,8 +228,9 @@ class FunctionJobs:
         """
         files = self._files.open(dispatch, report_wait)
         with translate_os_errors("cannot stage the function's code and arguments"):
-            if spec.code is not None:
+            if spec.code is not None and (dispatch.run, spec.code) not in self._installed:
                 await files.install_functions(spec.code)
+                self._installed[dispatch.run, spec.code] = None
             try:
                 values = await self._list_values(dispatch, spec, files, report_wait)
             except (SerializationError, InvalidRequestError) as error:
@@ -391,8 +427,10 @@ def _read_sdk() -> tuple[str, dict[str, bytes]]:
     root = resources.files("warrener")
     digest = hashlib.sha256()
     modules = dict[str, bytes]()
-    files = {f"warrener/{name}": root / name for name in ("__init__.py", "core/__init__.py", "core/errors.py")}
-    for name, directory in (("warrener/sdk", root / "sdk"), ("fallback/cloudpickle", resources.files("cloudpickle"))):
+    core = ("__init__.py", "core/__init__.py", "core/errors.py", "core/system.py")
+    files = {f"warrener/{name}": root / name for name in core}
+    packages = {f"warrener/{name}": root / name for name in ("sdk", "runner")}
+    for name, directory in (*packages.items(), ("fallback/cloudpickle", resources.files("cloudpickle"))):
         files |= {f"{name}/{file.name}": file for file in directory.iterdir() if file.name.endswith(".py")}
     for name, file in sorted(files.items()):
         modules[name] = source = file.read_bytes()

@@ -77,6 +77,7 @@ from warrener_services.job_submission.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
+from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.old_outputs import (
     check_named_inputs,
     check_stale_inputs,
@@ -170,6 +171,7 @@ class _Batch:
         self.package_parts: dict[tuple[str, bool], dict[str, str]] = {}
         """The part of a key for each environment, for commands and for functions."""
         self._programs: dict[tuple[str, ...], dict[str, Program | None]] = {}
+        self._packages: dict[tuple[str, bool], dict[str, str]] = {}
         self.activated: dict[str | None, Mapping[str, str]] = {}
         """The variables that jobs inherit, by the directory of their workflow."""
 
@@ -186,6 +188,21 @@ class _Batch:
                 await self.files.fetch(upload.manifest.select(PARAM_FILES_DIR) if upload else ())
             except (OSError, TaskFailedError) as error:
                 self.uploads[digest] = error
+
+    def look_ahead(self, host: LocalJobHost, software: Software, path: str) -> None:
+        """Find a job's programs and packages, for `find_programs` and `list_packages`. This blocks."""
+        names = sorted({*software.programs, *software.interpreters})
+        first_dir = software.built and f"{software.built}/bin"
+        programs = host.hash_programs_now(names, path, first_dir) if names else {}
+        self._programs[first_dir, path] = dict.fromkeys(names) | programs
+        for prefix in () if software.has_own_environment else _list_prefixes(software, programs):
+            with_sources = not software.is_function
+            self._packages[prefix, with_sources] = host.list_packages_now(prefix, with_sources=with_sources)
+
+    async def list_packages(self, host: JobHost, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        """Return the packages of an environment."""
+        known = self._packages.pop((prefix, with_sources), None)
+        return await host.list_packages(prefix, with_sources=with_sources) if known is None else known
 
     async def find_programs(
         self, host: JobHost, software: Software, path: str, setup: Sequence[str], sandbox: Sandbox | None
@@ -256,7 +273,7 @@ class InputExaminer:
         dispatch = assignment.dispatch
         batch = self._start_batch(dispatch, env, report_wait)
         await batch.load(dispatch.layers, [spec.code])
-        selected = await run_in_thread(self._select, batch, spec, dispatch)
+        selected = await run_in_thread(self._select_with_software, batch, spec, dispatch)
         resolved = await self._resolve(batch, selected, report_wait)
         if resolved.digest in dispatch.known_inputs:
             raise KnownInputsError(resolved.to_answer(dispatch.n))
@@ -585,6 +602,14 @@ class InputExaminer:
             spec, inputs, upstream, project_dir, outputs, software, fix_versions, copied_bytes, hash_layers(job.layers)
         )
 
+    def _select_with_software(self, batch: _Batch, spec: JobSpec, dispatch: Dispatch) -> SelectedInputs:
+        """Call `_select`, and look up a local job's software too, which saves two switches to a thread. This blocks."""
+        selected = self._select(batch, spec, dispatch)
+        if isinstance(host := self._files.host, LocalJobHost) and not spec.setup:
+            env = batch.activated[spec.directory] = self._files.activate_project(batch.env, spec.directory)
+            batch.look_ahead(host, selected.software, selected.software.path or env.get("PATH", ""))
+        return selected
+
     def _name_software(self, spec: JobSpec, inputs: JobInputs) -> Software:
         """Return the inherited variables that a job's commands may expand, and the programs that no task has built."""
         text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
@@ -711,8 +736,7 @@ class InputExaminer:
                 parts[f"the program {name}"] = programs[name].digest
         if software.has_own_environment:
             return parts
-        prefixes = {*software.prefixes, *(program.environment for program in programs.values())} - {""}
-        for prefix in sorted(prefixes):
+        for prefix in _list_prefixes(software, programs):
             key = (prefix, software.is_function)
             if key not in batch.package_parts:
                 batch.package_parts[key] = await self._identify_packages(batch, prefix, software, directory)
@@ -725,7 +749,7 @@ class InputExaminer:
     ) -> dict[str, str]:
         """Return the part of a key that stands for the packages of an environment, if a directory is one."""
         host = self._files.host
-        packages = await host.list_packages(prefix, with_sources=not software.is_function)
+        packages = await batch.list_packages(host, prefix, with_sources=not software.is_function)
         if not packages:
             return {}
         # Each version of a lock file is built in another directory, and a project may be moved with its `.venv`.
@@ -806,3 +830,8 @@ def _check_named_inputs(spec: JobSpec, inputs: JobInputs, reader: SourceReader) 
     except TaskFailedError:
         return
     check_named_inputs(directory, spec, inputs.entries)
+
+
+def _list_prefixes(software: Software, programs: Mapping[str, Program]) -> list[str]:
+    """Return the environments from which a job takes packages."""
+    return sorted({*software.prefixes, *(program.environment for program in programs.values())} - {""})

@@ -45,7 +45,7 @@ class Isolation:
 
     async def wrap(self, dispatch: Dispatch, spec: JobSpec, job: Job, mounts: Sequence[ContainerMount]) -> Job:
         """Return a staged job as its target must get it. `mounts` are what a container needs for its inputs."""
-        return replace(job, preload=await self._kind.list_preloaded(dispatch, spec, job))
+        return replace(job, preload=await self._kind.choose_preload(dispatch, spec, job))
 
     async def check_inputs(self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str]) -> tuple[str, list[str]]:
         """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""

@@ -21,7 +21,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.encryption import decrypt
 from warrener.sdk import state_encryption
-from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
+from warrener.targets.attempt_creation import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,

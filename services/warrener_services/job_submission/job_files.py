@@ -73,6 +73,7 @@ from warrener_services.job_submission.input_examination import (
 )
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.job_storage import JobStorage
+from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.old_outputs import check_stale_inputs
 from warrener_services.job_submission.output_makers import hash_name
 from warrener_services.job_submission.output_swap import OutputSwaps, describe_job
@@ -81,6 +82,8 @@ T = TypeVar("T")
 _MAX_FILL_ROUNDS = 4
 """How often a directory is filled, in case contents vanish or sources change before the job has its copies."""
 _MAX_DISK_FULL_BACKOFF_S = 60.0
+_MAX_DEFERRED_ENTRIES = 100
+_MAX_DEFERRED_BYTES = 16 * 1024 * 1024
 _TASK_FILES = TypeAdapter(TaskFiles)
 _PRIVATE_PATH_PATTERN = re.compile(r"/work/(\w{16}-\d+-\d+)/files\b/?(?:\.job/)*([^\s:'\"‘’]{0,200})")
 """Matches a path in the private directory of an attempt, on any host."""
@@ -99,6 +102,13 @@ class _Context(NamedTuple):
 
 
 _CONTEXT = TypeAdapter(_Context)
+
+
+class Staged(NamedTuple):
+    """The mounts that a job needs if it runs in a container, and the `Job.stage` that its target still has to call."""
+
+    mounts: list[ContainerMount]
+    rest: Callable[[], None] | None = None
 
 
 class JobFiles(JobStorage):
@@ -123,23 +133,32 @@ class JobFiles(JobStorage):
 
     async def stage(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,
-        support: Sequence[Entry] = (), *, is_started: bool = True,
-    ) -> list[ContainerMount]:  # fmt: skip
-        """Give a job its inputs and `support`, and return the mounts that it needs if it runs in a container.
+        support: Sequence[Entry] = (), *, is_started: bool = True, may_defer: bool = False,
+    ) -> Staged:  # fmt: skip
+        """Give a job its inputs and `support`.
 
-        Unless the job `is_started` next, its old outputs are left alone.
+        Unless the job `is_started` next, its old outputs are left alone. With `may_defer`, the copying of a few small
+        inputs is left to the job's target.
 
         Raises:
             MissingContentError: If outputs of upstream tasks are in no store.
         """
         dispatch = assignment.dispatch
 
-        async def fill() -> list[ContainerMount]:
+        async def fill() -> Staged:
             resolved = await self.examiner.resolve(assignment, spec, env, report_wait)
             files = self.open(dispatch, report_wait)
-            mounts = await self._fill(assignment, spec, resolved, files, support, report_wait, is_started=is_started)
-            if (directory := resolved.selected.project_dir) is not None:
-                if is_started and spec.outputs and spec.function is None:
+            directory = resolved.selected.project_dir
+            swaps_outputs = directory is not None and is_started and spec.outputs and spec.function is None
+            plan = await self._plan(assignment, spec, resolved, files, support, report_wait, is_started=is_started)
+            rest = None
+            if may_defer and isinstance(self.host, LocalJobHost) and not swaps_outputs and _is_small(plan, resolved):
+                rest = self.host.defer_fill(dispatch.ref, dispatch.project, plan)
+            else:
+                await self._fill(dispatch, plan, files)
+            mounts = self._list_mounts(dispatch, apply_default_image(spec, self.default_image), plan.inputs, directory)
+            if directory is not None:
+                if swaps_outputs:
                     delivered = [e.path for e in resolved.entries if e.kind != "directory" and not e.source]
                     upstream = resolved.selected.upstream
                     await run_in_thread(self.swaps.begin, dispatch, spec, directory, upstream, delivered)
@@ -147,7 +166,7 @@ class JobFiles(JobStorage):
                 mounts += await run_in_thread(
                     self._enter_project, dispatch, spec, directory, resolved.entries, versions
                 )
-            return mounts
+            return Staged(mounts, rest)
 
         with translate_os_errors("cannot stage the job's inputs"):
             for _ in range(_MAX_FILL_ROUNDS - 1):
@@ -155,10 +174,10 @@ class JobFiles(JobStorage):
                     return await _wait_for_disk_space(report_wait, fill)
             return await _wait_for_disk_space(report_wait, fill)
 
-    async def _fill(  # noqa: PLR0917 - the job and its files
+    async def _plan(  # noqa: PLR0917 - the job and its files
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: ResolvedInputs, files: RunFiles,
         support: Sequence[Entry], report_wait: WaitReporter, *, is_started: bool,
-    ) -> list[ContainerMount]:  # fmt: skip
+    ) -> WorkspacePlan:  # fmt: skip
         dispatch = assignment.dispatch
         warnings = list[str]()
         spec = apply_default_image(spec, self.default_image)
@@ -179,7 +198,7 @@ class JobFiles(JobStorage):
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
         stores_manifests = self.host.is_local and not files.has_home
         manifest = await files.save(Manifest(entries), is_durable=False) if entries and not stores_manifests else ""
-        plan = WorkspacePlan(
+        return WorkspacePlan(
             inputs=entries,
             outputs=spec.outputs,
             temporary=spec.temporary,
@@ -196,10 +215,12 @@ class JobFiles(JobStorage):
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
             context=json.dumps(_Context(manifest, resolved.digest, warnings, _find_origins(resolved))),
         )
+
+    async def _fill(self, dispatch: Dispatch, plan: WorkspacePlan, files: RunFiles) -> None:
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
-                return self._list_mounts(dispatch, spec, entries, selected.project_dir)
-            missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
+                return
+            missing = [entry for entry in (*plan.inputs, *plan.support) if entry.key in keys and entry.path[0] != "/"]
             await files.send(missing, self.host.get_store(dispatch.project))
         raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
 
@@ -263,17 +284,25 @@ class JobFiles(JobStorage):
         return [*mounts.values()]
 
     async def collect(
-        self, assignment: AssignedAttempt, spec: JobSpec, report_wait: WaitReporter, written: Sequence[str] = ()
-    ) -> list[str]:
+        self, assignment: AssignedAttempt, spec: JobSpec, report_wait: WaitReporter, written: Sequence[str] = (),
+        runners_result: str = "",
+    ) -> list[str]:  # fmt: skip
         """Store the outputs of a successful job, set `assignment.files`, and return warnings for the user.
 
-        `written` has the paths to which the job itself is known to have written in place.
+        `written` has the paths to which the job itself is known to have written in place. `runners_result` is
+        `JobFinished.collected`.
         """
         dispatch = assignment.dispatch
         files = self.open(dispatch, report_wait)
         retry = partial(_wait_for_disk_space, report_wait)
         with translate_os_errors("cannot store the job's outputs"):
-            collected = await retry(self.host.collect, dispatch.ref, dispatch.project)
+            if runners_result:
+                fields = json.loads(runners_result)
+                collected = CollectedOutputs.from_json(fields)._replace(
+                    input_manifest=fields[-2], output_manifest=fields[-1]
+                )
+            else:
+                collected = await retry(self.host.collect, dispatch.ref, dispatch.project)
             if changed := [path for path in collected.changed if path in PathPatterns(spec.inputs)]:
                 message = (
                     f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
@@ -291,6 +320,8 @@ class JobFiles(JobStorage):
             inputs, input_digest, warnings, origins = _CONTEXT.validate_json(collected.context)
             outputs = _add_notes(Manifest(entries), dispatch.task_name, spec, origins)
             digest = collected.output_manifest if len(outputs) == len(entries) else ""
+            if digest and runners_result:
+                files.remember_stored(digest, Manifest(collected.entries))
             with translate_os_errors("cannot store the job's outputs"):
                 digest = digest or (await retry(files.save, outputs) if outputs else "")
             inputs = collected.input_manifest or inputs
@@ -485,6 +516,14 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
             backoff = backoff or Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
             report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
             await backoff.wait()
+
+
+def _is_small(plan: WorkspacePlan, resolved: ResolvedInputs) -> bool:
+    """Return whether a job's directory is filled so quickly, and so quietly, that this can simply be repeated."""
+    entries = (*plan.inputs, *plan.support)
+    has_notes = resolved.selected.inputs.ignored or resolved.selected.inputs.conflicts
+    size_bytes = sum(entry.size_bytes for entry in entries)
+    return len(entries) <= _MAX_DEFERRED_ENTRIES and size_bytes <= _MAX_DEFERRED_BYTES and not has_notes
 
 
 def _find_origins(resolved: ResolvedInputs) -> list[Origin]:

@@ -12,7 +12,7 @@ from warrener.core.json_utils import Json
 from warrener.files.base import WaitReporter
 from warrener.files.manifest import Entry
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader
+from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -30,7 +30,7 @@ class JobKind(Protocol):
         """Return what a job needs in its `support/` directory."""
         ...
 
-    async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
+    async def choose_preload(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Preload | None:
         """Return the `preload` of a job that is not isolated."""
         ...
 
@@ -72,7 +72,7 @@ class CommandJobs:
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
         return []
 
-    async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
+    async def choose_preload(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Preload | None:
         return None
 
     def list_readable_dirs(self, dispatch: Dispatch, spec: JobSpec) -> list[Path]:

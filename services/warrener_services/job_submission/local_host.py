@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 
 from warrener.core import system
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
+from warrener.core.concurrency import Batcher
+from warrener.core.ids import AttemptRef
 from warrener.files.base import AbsoluteInputs, Program
 from warrener.files.digests import DigestCache
+from warrener.files.disk_space import hold_space, release_space
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
 from warrener.files.run_files import LocalStore
-from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace, WorkspacePlan, open_store
+from warrener.files.workspace import (
+    CollectedOutputs,
+    FailedOutputs,
+    Workspace,
+    WorkspacePlan,
+    collect_outputs,
+    fill_at_once,
+    open_store,
+)
+from warrener.fs import tree_removal
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.targets.packages import list_packages
@@ -23,21 +35,26 @@ from warrener.workflows.job_inputs import SourceReader
 
 
 class LocalJobHost:
-    """Implements `JobHost` with threads. `access` says which absolute paths the jobs may have as inputs."""
+    """Implements `JobHost` with threads. `access` says which absolute paths the jobs may have as inputs.
+
+    `remove_trees` removes some directories by their absolute paths. By default, a thread does that.
+    """
 
     is_local = True
 
-    def __init__(self, site: SiteLayout, access: LocalAccess, name: str = "") -> None:
+    def __init__(
+        self,
+        site: SiteLayout,
+        access: LocalAccess,
+        name: str = "",
+        remove_trees: Callable[[Sequence[str]], Awaitable[None]] | None = None,
+    ) -> None:
         self.site = site
         self.name = name
         self._access = access
         self._digests = DigestCache(site.digests_dir)
-        self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
-        """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
-
-    def close(self) -> None:
-        """End the host's thread, for a process that outlives its worker."""
-        self._removal_pool.shutdown()
+        self._removals = Batcher(remove_trees or _remove_in_thread)
+        self._absolute_site = replace(site, root=site.root.absolute())
 
     def get_store(self, project: str) -> LocalStore:
         return LocalStore(open_store(self.site, project))
@@ -52,6 +69,14 @@ class LocalJobHost:
     ) -> dict[str, Program]:
         return await run_in_thread(hash_programs, names, path, setup, self._digests, first_dir)
 
+    def hash_programs_now(self, names: Sequence[str], path: str, first_dir: str) -> dict[str, Program]:
+        """Do what `hash_programs` does without a setup, for a caller that is in a thread already."""
+        return hash_programs(names, path, (), self._digests, first_dir)
+
+    def list_packages_now(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        """Do the same for `list_packages`."""
+        return list_packages(prefix, self._digests, with_sources=with_sources)
+
     async def list_packages(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
         return await run_in_thread(list_packages, prefix, self._digests, with_sources=with_sources)
 
@@ -65,6 +90,20 @@ class LocalJobHost:
         return await run_in_thread(Workspace(self.site, ref, project).keep_failed, tails)
 
     async def remove(self, ref: AttemptRef) -> None:
-        workspace = Workspace(self.site, ref, DEFAULT_PROJECT)  # Removal does not depend on the project.
+        path = str(self._absolute_site.get_attempt_work_dir(ref))
         with suppress(OSError):  # The periodic site cleanup removes anything that is left.
-            await asyncio.get_running_loop().run_in_executor(self._removal_pool, workspace.remove)
+            await self._removals.add(path)
+        release_space(path)
+
+    def defer_fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> Callable[[], None]:
+        """Return the `Job.stage` that takes the place of `fill`."""
+        hold_space(str(self._absolute_site.get_attempt_work_dir(ref)))
+        return partial(fill_at_once, self._absolute_site, ref, project, plan)
+
+    def defer_collect(self, ref: AttemptRef, project: str) -> Callable[[], CollectedOutputs]:
+        """Return the `Job.collect` that can take the place of `collect`."""
+        return partial(collect_outputs, self._absolute_site, ref, project)
+
+
+async def _remove_in_thread(paths: Sequence[str]) -> None:
+    await asyncio.to_thread(tree_removal.remove_trees, paths)

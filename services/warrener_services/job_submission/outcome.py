@@ -23,10 +23,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
-from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 

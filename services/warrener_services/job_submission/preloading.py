@@ -1,17 +1,12 @@
-"""Chooses the libraries that are imported once for many function jobs, which are then forked from that process.
+"""Finds the installed modules with which a function's module starts, so that a server can import them ahead of it.
 
-Two rules keep such a job equal to one in a new interpreter:
-
-* Only the imports count that precede all other code of the module and the function. That code could set
-  `OMP_NUM_THREADS`, or change the search path.
-* Only known libraries count. Importing one of them leaves no thread, connection or random generator that a fork would
-  break or duplicate, and reads nothing from the current directory. A job imports any other library itself.
+Only the imports count that precede all other code of the module and the function. That code could set
+`OMP_NUM_THREADS`, or change the search path. `warrener.runner.function_server` tries which of them survive a fork.
 """
 
 from __future__ import annotations
 
 import ast
-import pickletools
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, takewhile
@@ -21,12 +16,6 @@ from warrener.fs.python_imports import iter_imports, list_with_parents, parse_so
 from warrener.fs.safe_io import read_regular_file
 from warrener.sdk.job import PICKLED_MODULE
 
-FORK_SAFE_PACKAGES = frozenset({
-    "Bio", "PIL", "h5py", "httpx", "joblib", "lxml", "networkx", "numpy", "pandas", "pyarrow", "pydantic", "requests",
-    "scipy", "skimage", "sklearn", "sqlalchemy", "statsmodels", "xarray", "yaml",
-    "asyncio", "csv", "dataclasses", "datetime", "decimal", "hashlib", "inspect", "pathlib", "random", "sqlite3",
-    "subprocess",
-})  # fmt: skip
 _MAX_FILE_BYTES = 4 * 1024 * 1024
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
@@ -36,15 +25,10 @@ def list_preloaded_modules(code_dir: Path, function: str) -> tuple[str, ...]:
     module, _, name = function.partition(":")
     found: list[str] = []
     with suppress(OSError, ValueError, RecursionError):
-        if module == PICKLED_MODULE:  # Loading a function imports the modules that it names, before it can run.
-            opcodes = pickletools.genops(
-                read_regular_file(code_dir / module / name, _MAX_FILE_BYTES).partition(b"\n")[2]
-            )
-            found += (text for _, text, _ in opcodes if isinstance(text, str) and text in FORK_SAFE_PACKAGES)
-        else:
+        if module != PICKLED_MODULE:
             found += map(str, takewhile(bool, _iter_leading_imports(code_dir, module, name, set())))
-    safe = (name for name in found if name.partition(".")[0] in FORK_SAFE_PACKAGES)
-    return tuple(dict.fromkeys(name for name in safe if not _find_source(code_dir, name.partition(".")[0])))
+    packages = {name: name.partition(".")[0] for name in found}
+    return tuple(name for name, top in packages.items() if top != "warrener" and not _find_source(code_dir, top))
 
 
 def _iter_leading_imports(code_dir: Path, module: str, function: str, seen: set[str]) -> Iterator[str | None]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -29,8 +28,7 @@ from warrener_services.job_submission.local_host import LocalJobHost
 class TestLocalJobHost(JobHostTestSuite):
     @pytest.fixture
     def host(self, tmp_path: Path) -> Iterator[JobHost]:
-        with closing(LocalJobHost(SiteLayout("local", tmp_path / "site"), LocalAccess())) as host:
-            yield host
+        return LocalJobHost(SiteLayout("local", tmp_path / "site"), LocalAccess())
 
     @pytest.fixture
     def target(self, host: JobHost) -> Target:

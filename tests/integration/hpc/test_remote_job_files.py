@@ -238,7 +238,7 @@ async def test_helper_is_restored_after_a_purge(cluster: Cluster) -> None:
     await cluster.remote.recover()
     shutil.rmtree(cluster.root / "bin")
     assert await cluster.run("echo started") == "started"
-    next(cluster.root.glob("bin/*/warrener/targets/runner.py")).write_text("raise SystemExit(3)")
+    next(cluster.root.glob("bin/*/warrener/runner/job.py")).write_text("raise SystemExit(3)")
     cluster.target.close()
     assert await cluster.run("echo again") == "again"
 

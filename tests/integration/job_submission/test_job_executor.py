@@ -405,7 +405,7 @@ class TestFullDisk:
         assert worker.list_processes(assignment.ref) == []
 
     async def test_failure_to_store_full_log_does_not_fail_job(self, worker, small_disk):
-        worker.executor._full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
+        worker.executor._finisher.full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
         with capture_logs() as logs:
             assert await worker.executor.execute(worker.make_assignment("seq 1 300000")) == {"exit_code": 0}
         [reported] = [line for line in logs if line["event"] == "cannot save a job's full log"]

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.support.job_executor_harness import JobExecutorHarness
 from warrener.core.errors import FailureCause
 from warrener.core.shell_and_paths import add_shell_fallback, build_script_command, hide_script
-from warrener.targets.runner import select_signal_receivers
+from warrener.runner.processes import select_signal_receivers
 
 HIDDEN_FAILURES = ["(exit 3)\necho done", "(exit 3) | cat"]
 

@@ -17,13 +17,13 @@ from tests.support.slurm import make_batch_target
 from tests.support.ssh import close_hosts, make_remote_target
 from tests.support.waiting import wait_until
 from warrener.messages.reports import AttemptOutcome
-from warrener.targets import attempt_dir
+from warrener.targets import attempt_creation
 from warrener.targets.base import Job, JobLost, JobPostponed
 from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
-from warrener_services.job_submission import executor
+from warrener_services.job_submission import finisher
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'
 
@@ -110,7 +110,9 @@ async def test_stop_cancels_recovered_unsubmitted_attempt_while_slurm_is_full(tm
 
 
 async def test_stop_of_unstarted_remote_attempt_survives_channel_close(sshd: SshServer, tmp_path):
-    attempt_dir.create_attempt_dir(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
+    attempt_creation.create_attempt_dir(
+        tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note"
+    )
     text = {"root": str(tmp_path), "batch_system": ""}
     target = make_remote_target(sshd.client, sshd.port, text)
     (left,) = await target.list_jobs()
@@ -122,12 +124,12 @@ async def test_stop_of_unstarted_remote_attempt_survives_channel_close(sshd: Ssh
 
 async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
     assignment, launch = worker.make_assignment("sleep 300"), worker.target._launch
-    writing = BlockedCall(attempt_dir.write_lease)
+    writing = BlockedCall(attempt_creation.write_lease)
 
     async def launched(*given):
         await launch(*given)
         assignment.lease_until_s += 10
-        monkeypatch.setattr(attempt_dir, "write_lease", writing)
+        monkeypatch.setattr(attempt_creation, "write_lease", writing)
 
     monkeypatch.setattr(worker.target, "_launch", launched)
     execution = asyncio.create_task(worker.executor.execute(assignment))
@@ -140,8 +142,8 @@ async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
 
 
 async def test_stop_while_output_is_read_keeps_result(worker, monkeypatch):
-    assignment, reading = worker.make_assignment(SEVEN), BlockedCall(executor.get_job_output)
-    monkeypatch.setattr(executor, "get_job_output", reading)
+    assignment, reading = worker.make_assignment(SEVEN), BlockedCall(finisher.get_job_output)
+    monkeypatch.setattr(finisher, "get_job_output", reading)
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(reading.called.is_set)
     cancel(assignment, execution)

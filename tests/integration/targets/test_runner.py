@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import os
 import signal
 import subprocess
@@ -12,9 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.waiting import wait_until_sync
-from warrener.targets import runner
-
-SOURCE = Path(runner.__file__)
+from warrener.runner import job
+from warrener.targets.runner_pool import RUNNER_SCRIPT
 
 
 @pytest.fixture
@@ -38,31 +36,18 @@ def make_attempt_dir(directory: Path, argv: list[str]) -> Path:
 
 
 def launch(directory: Path) -> subprocess.Popen[bytes]:
-    argv = [sys.executable, "-I", "-S", str(SOURCE), str(directory)]
+    argv = [sys.executable, "-I", "-S", str(RUNNER_SCRIPT), "batch", str(directory)]
     return subprocess.Popen(
         argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True, env={}
     )
 
 
-@pytest.mark.slow
-def test_runner_imports_only_fast_standard_library_modules():
-    imported = set()
-    for node in ast.walk(ast.parse(SOURCE.read_text())):
-        if isinstance(node, ast.Import):
-            imported |= {name.name for name in node.names}
-        elif isinstance(node, ast.ImportFrom):
-            imported.add(node.module)
-    imported -= {"system", "warrener.core"}
-    imported -= {"collections.abc", "warrener.targets"}  # These are only for the type checker.
-    assert not hasattr(runner, "subprocess")  # It is imported only at the end of a Slurm job that has steps.
-    assert imported - {"__future__", "signal", "subprocess"} == {
-        "os",
-        "resource",
-        "select",
-        "sys",
-        "time",
-    }
-    assert imported <= sys.stdlib_module_names
+def test_runner_of_a_batch_job_imports_no_slow_module(directory):
+    argv = [sys.executable, "-I", "-S", "-X", "importtime", str(RUNNER_SCRIPT), "batch", str(directory)]
+    lines = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=True).stderr
+    imported = {line.rpartition("|")[2].strip() for line in lines.splitlines()}
+    assert "warrener.runner.batch" in imported
+    assert imported.isdisjoint({"json", "pathlib", "re", "subprocess", "typing"})
 
 
 def test_runner_prints_its_pid_after_claiming_attempt(directory):
@@ -120,13 +105,13 @@ def test_malformed_lease_file_makes_runner_exit_with_traceback(directory):
 def test_quote_json_produces_valid_json(text):
     import json
 
-    assert json.loads(runner._quote_json(text)) == (text or None)
+    assert json.loads(job._quote_json(text)) == (text or None)
 
 
 def test_lower_rlimit_of_host_is_kept() -> None:
     """An unprivileged user could not raise the limit, and root should respect it too."""
     program = (
-        "import resource; from warrener.targets.runner import set_rlimit; what = resource.RLIMIT_FSIZE;"
+        "import resource; from warrener.runner.processes import set_rlimit; what = resource.RLIMIT_FSIZE;"
         "resource.setrlimit(what, (1000, 1000)); set_rlimit(what, 5000); print(resource.getrlimit(what));"
         "set_rlimit(what, 500); print(resource.getrlimit(what))"
     )

@@ -16,7 +16,7 @@ LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/sdk/driver.py": {"MAX_TURN_CALLS": 1, "_MAX_TURN_BYTES": 2_000, "_MAX_EDGES": 2, "_MAX_COROUTINES": 1},
     "warrener/sdk/driver_process.py": {"_MAX_WRITE_BYTES": 64},
     "warrener/sdk/file_access.py": {"_MAX_ENTRIES": 3, "_MAX_REPORT_BYTES": 40},
-    "warrener/sdk/preload.py": {"_IDLE_TIMEOUT_S": 0.2},
+    "warrener/runner/function_server.py": {"_IDLE_TIMEOUT_S": 0.2},
     "warrener/sdk/serialization.py": {"INLINE_BYTES": 200, "INLINE_ITEM_BYTES": 20, "_MAX_FIELDS": 2},
     "warrener/sdk/storage.py": {"CHUNK_BYTES": 512},
     "warrener/files/manifest.py": {"_MAX_MERGED_ENTRIES": 2},

@@ -59,7 +59,7 @@ async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submi
     assignments = {n: worker.make_assignment(attempt=n) for n in range(1, 5)}
     tasks = {n: asyncio.create_task(worker.executor.execute(assignment)) for n, assignment in assignments.items()}
     try:
-        await wait_until(lambda: len(worker.executor._redactors) == 4 and len(queue.calls) >= 2)
+        await wait_until(lambda: len(worker.executor._starter.redactors) == 4 and len(queue.calls) >= 2)
         stopped, last = tasks.keys() - queue.calls
         assignments[stopped].stop_reason = "cancelled"
         tasks[stopped].cancel()

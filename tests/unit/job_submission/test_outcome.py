@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.targets import attempt_dir
+from warrener.targets import attempt_creation
 from warrener.targets.base import JobFinished, JobLost
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.redaction import SecretRedactor
@@ -18,7 +18,7 @@ NOTHING_SECRET = SecretRedactor([])
 
 
 def output_file(directory):
-    file = attempt_dir.get_output_path(directory / "attempts/a")
+    file = attempt_creation.get_output_path(directory / "attempts/a")
     file.parent.mkdir(parents=True, exist_ok=True)
     return file
 

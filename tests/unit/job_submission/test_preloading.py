@@ -1,4 +1,4 @@
-"""Only known libraries are imported ahead of a function, and only if none of the user's code comes first."""
+"""Libraries are imported ahead of a function only if none of the user's code comes first."""
 
 from pathlib import Path
 
@@ -8,8 +8,8 @@ from warrener_services.job_submission.preloading import list_preloaded_modules
 
 
 @pytest.mark.parametrize(("source", "expected"), [
-    ("'''Doc.'''\nimport duckdb, numpy\nN = 1\nimport scipy.stats", ("numpy", "scipy", "scipy.stats")),
-    ("import os\nos.environ['OMP_NUM_THREADS'] = '1'\nimport numpy", ()),
+    ("'''Doc.'''\nimport duckdb, numpy\nN = 1\nimport scipy.stats", ("duckdb", "numpy", "scipy", "scipy.stats")),
+    ("import os\nos.environ['OMP_NUM_THREADS'] = '1'\nimport numpy", ("os",)),
     ("import plain, numpy", ("pandas", "numpy")),
     ("import configures, numpy", ("pandas",)),
     ("import yaml", ()),

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import warrener.membership.serf
+import warrener.runner
 import warrener.targets
 import warrener.targets.environments
 import warrener_plugins.autoscaler.drivers
@@ -29,8 +30,6 @@ OPEN_FUNCTIONS = {
     "copyfile",
 }
 SAFE_CALLS = {
-    "runner.read_bytes",
-    "runner.read_text",
     "store.open",
     "self.stores.open",
     "self._files.open",
@@ -45,7 +44,7 @@ ALLOWED = {
     # These read the worker's own installed modules, and a descriptor from the store.
     "functions.py": {"_read_sdk", "_read_references"},
     "drivers.py": {"create_pipes"},  # This opens pipes that it has just created, before their job starts.
-    "sandbox_runner.py": {"main"},  # This opens an inherited pipe.
+    "sandbox.py": {"main"},  # This opens an inherited pipe.
     "url_inputs.py": {"_download"},  # This opens a URL.
     # These open URLs, and a lock file for both reading and writing, which never blocks.
     "web_inputs.py": {"predict", "_download", "receive", "_lock"},
@@ -55,18 +54,12 @@ ALLOWED = {
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
     "cgroups.py": {"_find_delegated_cgroup", "find_cgroups", "_write_setting"},
     # These open a lock file and a marker file for a signal.
-    "processes.py": {"_try_lock", "_send_signal_once"},
-    "runner.py": {  # The runner cannot import the safe helper functions.
-        "read_bytes",
-        "create_file",
-        "write_atomically",
-        "write_reserved",
-        "sync_paths",
-        "redirect_to_null",
-        "_write_end_event",  # This writes next to the attempt directories, in a directory whose name jobs do not know.
-        "enter_cgroups",
-    },
-    "fork_server.py": {"run_attempt"},  # This has the same reason as the runner.
+    "processes.py": {"_try_lock", "_send_signal_once", "redirect_to_null"},
+    # The runner cannot import the safe helper functions.
+    "files.py": {"read_bytes", "create_file", "write_reserved", "sync_paths"},
+    "job.py": {"_write_end_event"},  # This writes next to the attempt directories, where jobs do not know the name.
+    "usage.py": {"enter_cgroups"},
+    "fork_server.py": {"_handle_request"},
     # These read the worker's own installed modules.
     "conda.py": {"_read_installer"},
     "container.py": {"_plan_conversion"},
@@ -79,6 +72,7 @@ PACKAGES = (
     warrener.targets.environments,
     warrener.membership,
     warrener.membership.serf,
+    warrener.runner,
     warrener.targets,
     warrener_plugins.autoscaler.drivers,
     warrener_services.env_setup,

@@ -12,7 +12,6 @@ import grimp  # The import graph library on which import-linter is built.
 import pytest
 
 OWN_PACKAGES = ("warrener", "warrener_services", "warrener_plugins", "snakemake_executor_plugin_warrener")
-OWN_SCRIPTS = {"compute_node_script", "host_limits", "runner", "system"}
 """Our modules that a job's runner imports by their file names, because Warrener is not installed where it runs."""
 
 
@@ -28,9 +27,7 @@ def test_every_imported_package_is_declared() -> None:
     declared = {get_name(requirement) for group in groups for requirement in group}
     graph = grimp.build_graph(*OWN_PACKAGES, include_external_packages=True, cache_dir=None)
     imported = {module.partition(".")[0] for module in graph.modules}
-    third_party = (
-        imported - sys.stdlib_module_names - {*OWN_PACKAGES} - OWN_SCRIPTS - {"annotationlib"}
-    )  # From Python 3.14.
+    third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - {"annotationlib"}  # From Python 3.14.
     providers = packages_distributions()
     # OR-Tools is not installed on every version of Python.
     undeclared = {name for name in third_party if declared.isdisjoint(map(get_name, providers.get(name, [name])))}

@@ -46,9 +46,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 380),
         ("scheduler", 435),
         ("gossip", 318),
-        ("job_submission", 294),
+        ("job_submission", 302),
         ("env_setup", 178),
-        ("data_staging", 224),
+        ("data_staging", 225),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -6,10 +6,11 @@ import grimp  # The import graph library on which import-linter is built.
 
 EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
-    "warrener.targets.fork_server": "It is started as a separate process.",
-    "warrener.targets.sandbox_runner": "It is started as a separate process.",
+    "warrener.runner.__main__": "It is started as a separate process.",
+    "warrener.runner.function_server": "It is the entry point of the servers of function jobs.",
+    "warrener.runner.fork_safety": "It is a part of `function_server`.",
     "warrener.sdk.job_main": "It is the entry point of function jobs.",
-    "warrener.sdk.preload": "It is a part of `job_main`.",
+    "warrener.sdk.finalization": "It is a part of `job_main`.",
     "warrener.sdk.worker_process": "It is a part of `job_main`.",
     "warrener.sdk.call_results": "It is a part of `worker_process` and of `app_process`.",
     "warrener.sdk.driver_process": "It is a part of `job_main`.",

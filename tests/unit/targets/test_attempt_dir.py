@@ -10,7 +10,8 @@ import pytest
 
 from warrener.fs.safe_io import write_atomically
 from warrener.targets import attempt_dir
-from warrener.targets.attempt_dir import create_attempt_dir, iter_attempts
+from warrener.targets.attempt_creation import create_attempt_dir
+from warrener.targets.attempt_dir import iter_attempts
 from warrener.targets.base import Job
 
 pytestmark = pytest.mark.usefixtures("wrong_clock")

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.targets.container_runner import MAX_MOUNTS, Container, Engine, expand_input, prepare_mounts
+from warrener.runner.container import MAX_MOUNTS, Container, Engine, expand_input, prepare_mounts
 
 
 def make_engine(name: str, gpus: int = 0) -> Engine:

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.targets.attempt_dir import write_job_files
+from warrener.targets.attempt_creation import write_job_files
 
 
 class TestFiles:

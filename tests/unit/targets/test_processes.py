@@ -14,8 +14,8 @@ import psutil
 import pytest
 
 from warrener.core import system
+from warrener.runner.files import read_secrets
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive, send_signal, wait_for_exit
-from warrener.targets.runner import read_secrets
 
 ROOT = Path(__file__).parents[3]
 OPTIONAL_FUNCTIONS = re.compile(r"\.(pidfd_\w+|memfd_create|copy_file_range|eventfd|splice|F_ADD_SEALS)\b|setsid=True")

@@ -26,7 +26,8 @@ from warrener.client.remote.protocol import GREETING, AgentUnavailableError, rea
 from warrener.client.transfer_progress import TransferProgress
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.sizes import format_size
-from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.fs.cancellation import raise_if_cancelled
+from warrener.fs.threads import run_in_thread
 
 if TYPE_CHECKING:
     from warrener.ssh.startup import RemotePython

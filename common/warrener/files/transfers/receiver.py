@@ -48,9 +48,10 @@ from warrener.files.transfers.base import (
     TransferSourceFile,
 )
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir
+from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.permissions import apply_permissions
 from warrener.fs.safe_io import open_for_append, open_regular_file
-from warrener.fs.threads import acquire_in_thread, raise_if_cancelled, run_in_thread
+from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.fs.tree_removal import remove_entry
 
 log = structlog.get_logger(__name__)

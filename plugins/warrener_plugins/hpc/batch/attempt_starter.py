@@ -16,6 +16,7 @@ from typing import Final
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.shell_and_paths import keep_exported_functions
+from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
@@ -185,7 +186,7 @@ class BatchAttemptStarter:
                 after=job.after and job.after._replace(argv=keep_exported_functions(job.after.argv)),
             )
         event_file = prepare_end_event_path(directory)
-        disk.create_attempt_dir(
+        attempt_creation.create_attempt_dir(
             directory,
             plain,
             metadata,

@@ -18,7 +18,7 @@ import os
 import sys
 import time
 
-# Like the runner, this script must not import warrener.
+# This script does not have warrener on its search path.
 # ruff: noqa: PTH108, PTH109, PTH110, PTH116, PTH118, PTH119, PTH120, PTH123, S606
 
 SECRETS_TIMEOUT_S = 600.0
@@ -109,7 +109,7 @@ def main(batch: str, index: str, job: str) -> None:
     options = ["--time-reduced"] if os.path.exists(os.path.join(batch, "time-reduced")) else []
     # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory, *options])
+    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], "batch", directory, *options])
 
 
 if __name__ == "__main__":

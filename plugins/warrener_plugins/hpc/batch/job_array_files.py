@@ -29,20 +29,27 @@ from typing import Any
 import structlog
 
 from warrener.core import system
+from warrener.fs.permissions import create_private_directories
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.tree_removal import empty_trash, move_to_trash
-from warrener.targets import runner
-from warrener.targets.attempt_dir import sync_attempt_dirs
+from warrener.targets.attempt_creation import sync_attempt_dirs
 from warrener_plugins.hpc.batch.base import JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.status_files import read_owning_job
 
 log = structlog.get_logger(__name__)
 
-NODE_SCRIPTS = (
-    Path(system.__file__),
-    *map(Path(runner.__file__).with_name, ("runner.py", "container_runner.py")),
-    *map(Path(__file__).with_name, ("compute_node_script.py", "pilot_script.py")),
-)
+_LIBRARY_DIR = Path(system.__file__).parents[1]
+_PLUGINS_DIR = Path(__file__).parents[2]
+NODE_MODULES = {
+    str(path.relative_to(package.parent)): path
+    for package, patterns in (
+        (_LIBRARY_DIR, ("__init__.py", "core/__init__.py", "core/system.py", "runner/*.py")),
+        (_PLUGINS_DIR, ("__init__.py", "hpc/__init__.py", "hpc/batch/__init__.py", "hpc/batch/*_script.py")),
+    )
+    for pattern in patterns
+    for path in sorted(package.glob(pattern))
+}
+"""The files that compute nodes get, by their paths below the result of `install_scripts`."""
 MAX_BATCH_SIZE = 500
 MAX_REMEMBERED_IDS = 10_000
 _JOB_IDS = "job-ids"
@@ -98,8 +105,8 @@ class JobArrayFileStore:
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
         scripts = install_scripts(self._directory)
         description = {
-            "runner": str(scripts / "runner.py"),
-            "member": str(scripts / "compute_node_script.py"),
+            "runner": str(scripts / "warrener/runner/__main__.py"),
+            "member": str(scripts / "warrener_plugins/hpc/batch/compute_node_script.py"),
             "resource_options": attempts[0].resource_options,
             "reduced_time_s": attempts[0].reduced_time_s,
             "job_name": attempts[0].job_name + (f"+{other_names}" if other_names else ""),
@@ -221,13 +228,13 @@ class JobArrayFileStore:
 
 def install_scripts(batches: Path) -> Path:
     """Copy the scripts for the nodes to the shared directory of the batches, and return where they are."""
-    texts = {path.name: path.read_bytes() for path in NODE_SCRIPTS}
+    texts = {name: path.read_bytes() for name, path in NODE_MODULES.items()}
     directory = batches / "bin" / sha256(b"".join(texts.values())).hexdigest()[:16]
     for name, text in texts.items():
-        if not (directory / name).exists():
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with open_directory(directory) as dir_fd:
-                write_atomically(dir_fd, name, text, sync=True)
+        if not (path := directory / name).exists():
+            create_private_directories(path.parent)
+            with open_directory(path.parent) as dir_fd:
+                write_atomically(dir_fd, path.name, text, sync=True)
     return directory
 
 

@@ -21,6 +21,7 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.pilots import PilotConfig
+from warrener.runner.files import read_text
 from warrener.targets.base import (
     Job,
     JobActive,
@@ -32,7 +33,6 @@ from warrener.targets.base import (
     JobStatus,
     PilotUsage,
 )
-from warrener.targets.runner import read_text
 from warrener_plugins.hpc.batch.job_array_files import install_scripts
 from warrener_plugins.hpc.batch.pilot_script import PilotSize
 from warrener_plugins.hpc.batch.status_files import try_block_start
@@ -171,7 +171,8 @@ class PilotGroup:
 
     async def _submit(self, handle: JobHandle, size: PilotSize) -> JobHandle | JobPostponed:
         directory = self._target.get_attempt_dir(handle.ref)
-        script = await asyncio.to_thread(install_scripts, self._attempts.with_name("batches")) / "pilot_script.py"
+        scripts = await asyncio.to_thread(install_scripts, self._attempts.with_name("batches"))
+        script = scripts / "warrener_plugins/hpc/batch/pilot_script.py"
         arguments = (script, directory, self.queue, self._attempts, json.dumps(size), self._config.idle_s)
         job = Job(
             (sys.executable, "-I", "-S", *map(str, arguments)),

@@ -9,9 +9,9 @@ pilots read one queue, and claim an attempt as any batch job does. A pilot has t
     drain   the worker creates this to make the pilot exit as soon as it is idle
 
 A runner whose attempt has ended writes its PID to a pipe. If an attempt with the same share of the pilot is waiting,
-the runner gets that one, which saves a fork. Otherwise it exits, as it does for the reasons in `fork_server.py`.
+the runner gets that one, which saves a fork. Otherwise it exits, as it does for the reasons in `runner/fork_server.py`.
 
-Like the runner, this script must not import warrener.
+A node has only the modules in `job_array_files.NODE_MODULES`.
 """
 
 from __future__ import annotations
@@ -28,17 +28,28 @@ import traceback
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
-if TYPE_CHECKING or __package__:
-    from warrener.core import system
-    from warrener.targets import runner
-    from warrener_plugins.hpc.batch import compute_node_script
-else:
-    sys.path.append(str(Path(__file__).parent))
-    import compute_node_script
-    import runner
-    import system
+if not __package__:
+    sys.path.append(str(Path(__file__).parents[3]))
+
+from warrener.core import system
+from warrener.runner.batch import PilotJobRunner
+from warrener.runner.factory import can_run_another, create_runner
+from warrener.runner.files import (
+    CHUNK_BYTES,
+    SPEC_BYTES,
+    claim_attempt,
+    read_bytes,
+    read_spec,
+    read_text,
+    remove_file,
+    write_all,
+    write_atomically,
+)
+from warrener.runner.processes import RECEIVED_SIGNALS, send_signal, set_up_process
+from warrener.runner.slurm import StepPreemptionDetector, kill_pilot_leftovers
+from warrener_plugins.hpc.batch import compute_node_script
 
 _MIN_POLL_S = 0.05
 _MAX_POLL_S = 2.0
@@ -86,7 +97,7 @@ class PilotRequest(NamedTuple):
     def read(path: Path) -> PilotRequest | None:
         """Return the request in a file, or `None` if that is missing or damaged."""
         with suppress(OSError, ValueError, TypeError, OverflowError):
-            entry, (cpus, memory_bytes, gpus, time_s), has_secrets = json.loads(runner.read_text(str(path)))
+            entry, (cpus, memory_bytes, gpus, time_s), has_secrets = json.loads(read_text(str(path)))
             need = PilotSize(int(cpus), int(memory_bytes), int(gpus), float(time_s))
             return PilotRequest(str(entry), need, bool(has_secrets))
         return None
@@ -136,10 +147,10 @@ class Pilot:
         time_s = min(size.time_s, float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time())
         self._size = size._replace(cpus=int(os.environ.get("SLURM_CPUS_ON_NODE", size.cpus)), time_s=time_s)
         self._directory = Path.cwd()
-        self._owner = f"{self._directory.name} {runner.read_text('owner').partition(' ')[2]}"
-        self._wakeup = runner.set_up_process()
+        self._owner = f"{self._directory.name} {read_text('owner').partition(' ')[2]}"
+        self._wakeup = set_up_process()
         system.set_subreaper(enabled=False)
-        self._preemption = runner.StepPreemptionDetector()
+        self._preemption = StepPreemptionDetector()
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
         self._idle: dict[int, _RunningJob] = {}
@@ -173,12 +184,12 @@ class Pilot:
             # New jobs are most likely just after others have ended. At other times, the file server is spared.
             pause_s = min(max(_MIN_POLL_S, quiet_s / 10), _MAX_POLL_S)
             if self._wakeup in select.select([self._wakeup, self._ends_read_fd], [], [], pause_s)[0]:
-                os.read(self._wakeup, runner.CHUNK_BYTES)
+                os.read(self._wakeup, CHUNK_BYTES)
         if self._requests and not (self._job_count or is_stopping):
             sys.exit(f"no waiting task fits the {self._size.cpus} cores and {self._size.time_s:.0f} s that it has got")
 
     def _is_stopping(self) -> bool:
-        return signal.SIGTERM in runner.RECEIVED_SIGNALS or time.monotonic() < self._paused_until_s
+        return signal.SIGTERM in RECEIVED_SIGNALS or time.monotonic() < self._paused_until_s
 
     def _iter_requests(self) -> Iterator[PilotRequest]:
         for name in list(self._requests):
@@ -210,7 +221,7 @@ class Pilot:
                     sys.exit(f"cannot claim a task: {error}")
                 return False
             is_claimed = False
-        runner.remove_file(request.entry)
+        remove_file(request.entry)
         return is_claimed
 
     def _start(self, request: PilotRequest) -> None:
@@ -237,7 +248,7 @@ class Pilot:
             if last_job.share == job.share:
                 message = json.dumps([job.request.entry, job.request.has_secrets, job.marker])
                 with suppress(BrokenPipeError):  # The runner has just been killed.
-                    runner.write_all(self._request_pipes[pid], message.encode() + b"\n")
+                    write_all(self._request_pipes[pid], message.encode() + b"\n")
                     del self._idle[pid]
                     return pid
         return None
@@ -267,19 +278,19 @@ class Pilot:
             must_pause = self._preemption.was_preempted
         except SystemExit as error:  # No worker has delivered the secrets.
             must_pause = True
-            runner.write_atomically("runner.log", str(error))
+            write_atomically("runner.log", str(error))
         except BaseException:  # noqa: BLE001 - the child must never return to the pilot's loop
-            runner.write_atomically("runner.log", traceback.format_exc())
+            write_atomically("runner.log", traceback.format_exc())
         finally:
             os._exit(must_pause)
 
     def _run_attempts(self, job: _RunningJob, requests: Iterator[bytes]) -> None:
-        wakeup = runner.set_up_process()
+        wakeup = set_up_process()
         self._restrict_to_share(job)
         settings = system.read_inherited_settings()
         while self._run_attempt(job, wakeup) and not self._preemption.may_have_steps():
             os.chdir(self._directory)
-            if system.read_inherited_settings() != settings or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
+            if system.read_inherited_settings() != settings or RECEIVED_SIGNALS - {signal.SIGCHLD}:
                 return
             os.write(self._ends_write_fd, b"%d\n" % os.getpid())
             if not (message := next(requests, b"")):
@@ -295,9 +306,9 @@ class Pilot:
         handler = signal.signal(signal.SIGTERM, signal.SIG_DFL)
         secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets).split(b"\0")[:-2]
         signal.signal(signal.SIGTERM, handler)
-        if signal.SIGTERM in runner.RECEIVED_SIGNALS or not runner.claim_attempt():
+        if signal.SIGTERM in RECEIVED_SIGNALS or not claim_attempt():
             return False
-        spec = runner.read_spec() | {"process_marker": [b"%d" % job.marker]}
+        spec = read_spec() | {"process_marker": [b"%d" % job.marker]}
         del spec["end_event_file"]
         if job.request.need.memory_bytes:
             spec["max_memory_bytes"] = [b"%d" % job.request.need.memory_bytes]
@@ -307,9 +318,9 @@ class Pilot:
                 os.environ["TMPDIR"] = own = tempfile.mkdtemp(dir=shared)
                 stack.callback(os.environ.update, TMPDIR=shared)
                 stack.callback(shutil.rmtree, own, ignore_errors=True)
-            job_runner = runner.create_runner(spec, secrets, wakeup)
+            job_runner = create_runner(PilotJobRunner, spec, secrets, wakeup)
             job_runner.run_in_pilot(self._preemption)
-        return runner.can_run_another(job_runner, spec, secrets)
+        return can_run_another(job_runner, spec, secrets)
 
     def _restrict_to_share(self, job: _RunningJob) -> None:
         """Make this process look like a batch job that has only one attempt's resources."""
@@ -333,7 +344,7 @@ class Pilot:
         """Finish the attempts whose runners have reported their end, or have exited."""
         reported = []
         with suppress(BlockingIOError):
-            reported = [int(pid) for pid in os.read(self._ends_read_fd, runner.CHUNK_BYTES).split()]
+            reported = [int(pid) for pid in os.read(self._ends_read_fd, CHUNK_BYTES).split()]
         self._idle = {pid: self._running[pid] for pid in reported if pid in self._running}
         ended = set(self._idle)
         with suppress(ChildProcessError):
@@ -358,8 +369,8 @@ class Pilot:
     def _finish(self, job: _RunningJob, problem: str = "") -> None:
         """Tell the worker that an attempt has ended. If its runner has died, first kill what that has left behind."""
         if not (job.directory / "exit.json").exists():
-            spec = runner.read_bytes(f"{job.directory}/spec", runner.SPEC_BYTES)
-            runner.kill_pilot_leftovers(spec.partition(b"\0env=WARRENER_OUTPUT=")[2].partition(b"\0")[0], job.marker)
+            spec = read_bytes(f"{job.directory}/spec", SPEC_BYTES)
+            kill_pilot_leftovers(spec.partition(b"\0env=WARRENER_OUTPUT=")[2].partition(b"\0")[0], job.marker)
         sys.stderr.write(problem)
         with suppress(OSError):  # This needs no disk space. Without it, the attempt is lost when the pilot ends.
             os.link(job.directory / "owner", job.directory / "released")
@@ -368,7 +379,7 @@ class Pilot:
     def _wake_stopped_runners(self) -> None:
         for pid, job in self._running.items():
             if (job.directory / "stop").exists():
-                runner.send_signal(pid, signal.SIGCONT)  # The job may have suspended its runner.
+                send_signal(pid, signal.SIGCONT)  # The job may have suspended its runner.
 
     def _write_usage(self) -> None:
         now_s = time.monotonic()
@@ -376,7 +387,7 @@ class Pilot:
         self._counted_s = now_s
         with suppress(OSError):
             usage = self._size.cpus, self._job_count, now_s - self._started_s, self._busy_cpu_s
-            runner.write_atomically("usage", json.dumps(usage))
+            write_atomically("usage", json.dumps(usage))
 
 
 def main(directory: str, queue: str, attempts: str, size: str, idle_s: str) -> None:

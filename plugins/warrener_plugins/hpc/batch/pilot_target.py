@@ -41,6 +41,10 @@ from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.pilots import PilotConfig
 from warrener.core.sizes import format_binary_size
 from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.runner.batch import PILOT_MEMORY_MESSAGE
+from warrener.runner.files import read_text, remove_file
+from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE
+from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import (
@@ -55,7 +59,6 @@ from warrener.targets.base import (
     JobStatusUnknown,
 )
 from warrener.targets.host_checks import get_base_env
-from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, PILOT_MEMORY_MESSAGE, read_text, remove_file
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_group import PilotGroup, read_usage
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize
@@ -214,7 +217,7 @@ class PilotTarget(BatchTarget):
         try:
             self._starter.create_attempt_dir(directory, job, metadata)
             _write_request(directory, request)
-            disk.sync_attempt_dirs([directory])
+            attempt_creation.sync_attempt_dirs([directory])
             _enqueue(directory, request)
         except OSError as error:
             message = f"cannot write the files of attempt {ref} for the compute node: {error}"

@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Final
 
 from warrener.core.ids import AttemptRef
+from warrener.runner.slurm import is_slurm_memory_kill
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
-from warrener.targets.runner import is_slurm_memory_kill
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import PENDING_PHASES, STARTED_PHASES, BatchJobStatus, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore

@@ -23,9 +23,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE
+from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.base import JobFinished, JobLost
-from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
 from warrener_plugins.hpc.batch.base import JobArrayMember
 
 _SIGNAL_EXIT_CODES = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
@@ -107,7 +108,7 @@ def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
 
     The file is never created here, so no secret reaches the disk if the member has already removed it.
     """
-    records = disk.encode_records([f"{name}={value}" for name, value in secrets.items()])
+    records = attempt_creation.encode_records([f"{name}={value}" for name, value in secrets.items()])
     with open_directory(directory) as dir_fd:
         file = os.open("secrets", os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
         with os.fdopen(file, "wb") as writer:
@@ -117,7 +118,7 @@ def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
 def append_to_log(directory: Path, errors: bytes) -> None:
     """Add text to the standard error of a finished attempt, as its last log file. A second call changes nothing.
 
-    `warrener.targets.runner.JobOutputRecorder` describes the format.
+    `warrener.runner.output` describes the format.
     """
     if errors and not os.path.lexists(directory / _LAST_LOG_FILE):
         with contextlib.suppress(OSError), open_directory(directory) as dir_fd:
@@ -201,7 +202,7 @@ def _read_owner(directory: Path) -> str:
     The result is an empty string if no job has started it, and "damaged" if the file was tampered with.
     """
     # Check this first, because a job writes `owner` before it starts its runner.
-    has_started = disk.has_runner(directory)
+    has_started = attempt_creation.has_runner(directory)
     try:
         with open_directory(directory) as dir_fd:
             text = read_regular_file("owner", 1000, dir_fd=dir_fd).decode(errors="replace")

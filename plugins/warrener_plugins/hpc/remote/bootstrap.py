@@ -43,6 +43,7 @@ _SHIPPED_MODULES = {
         "fs/*.py",
         "maintenance/__init__.py",
         "maintenance/site_cleanup.py",
+        "runner/*.py",
         "sdk/__init__.py",
         "sdk/encoding.py",
         "targets/*.py",

@@ -24,8 +24,8 @@ from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_format import check_site_format
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
+from warrener.runner.files import write_all
 from warrener.targets.base import is_disk_full
-from warrener.targets.runner import write_all
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 T = TypeVar("T")

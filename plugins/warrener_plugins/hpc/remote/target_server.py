@@ -35,13 +35,13 @@ from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.interactive import offer_through_pipe, run_interactively
-from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
+from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.packages import list_packages
 from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
-from warrener_plugins.hpc.batch.job_array_files import NODE_SCRIPTS
+from warrener_plugins.hpc.batch.job_array_files import NODE_MODULES
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
@@ -52,8 +52,6 @@ from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
-_JOB_SCRIPTS = (FORK_SERVER_SCRIPT, FORK_SERVER_SCRIPT.with_name("host_limits.py"), *NODE_SCRIPTS)
-"""The helper's files that are read again whenever a job starts."""
 
 
 def main(options: dict[str, Any]) -> None:
@@ -92,7 +90,8 @@ class _TargetRpcHandler(StoreRpcHandler):
         self._lease_dir = lease_dir
         self._digests = DigestCache(self._site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(2)
-        self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
+        self._scripts = {path: path.read_bytes() for path in NODE_MODULES.values()}
+        """The helper's files that are read again whenever a job starts."""
 
     async def read_active_record(self, host: str) -> Any:
         return await self._lease_dir.read_active_record(host)

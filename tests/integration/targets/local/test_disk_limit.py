@@ -76,7 +76,7 @@ async def test_larger_job_of_another_worker_survives(disk: Path) -> None:
 @pytest.mark.slow
 async def test_suspended_job_is_stopped_without_its_worker(disk: Path) -> None:
     worker = create_worker(disk)
-    worker.executor._max_suspension_s = 600
+    worker.executor._starter._max_suspension_s = 600
     directory = await worker.start_and_abandon(f"fallocate -l 30MiB big; echo $$ > {disk}/pid; sleep 600", lease_s=3)
     (handle,) = await worker.target.list_jobs()
 

@@ -7,12 +7,13 @@ import math
 import pytest
 
 from tests.contract.suites.targets import REF, shell, start_job, wait_for_end
-from warrener.targets import local
+from warrener.core import system
+from warrener.targets import attempt_dir, runner_pool
 
 TRACING_SERVER = """
 import _socket, os, sys
 sys.path.append({source!r})
-import fork_server
+from warrener.runner import fork_server, job
 def fsync(descriptor):
     path = os.path.relpath(os.readlink(f"/proc/self/fd/{{descriptor}}"), {root!r})
     state = "unclaimed" if os.path.exists("unstarted") else "reported" if os.path.exists("exit.json") else "claimed"
@@ -21,7 +22,7 @@ def fsync(descriptor):
     if os.path.exists({root!r} + "/failing-" + os.path.basename(path)):
         raise OSError(5, "Input/output error")
 os.fsync = fsync
-fork_server.runner.MIN_SYNCED_DURATION_S = {long_s}
+job.MIN_SYNCED_DURATION_S = {long_s}
 fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
 ATTEMPT = f"attempts/{REF.file_name}"
@@ -33,9 +34,11 @@ def trace(target, job, tmp_path, monkeypatch):
     """Provide a function that runs a script, and returns its status and the runner's syncs with the job's state."""
 
     async def run(script="", lease_s=600.0, long_s=600.0):
-        source = TRACING_SERVER.format(source=str(local.FORK_SERVER_SCRIPT.parent), root=str(tmp_path), long_s=long_s)
+        source = TRACING_SERVER.format(
+            source=str(runner_pool.RUNNER_SCRIPT.parents[2]), root=str(tmp_path), long_s=long_s
+        )
         (tmp_path / "server.py").write_text(source)
-        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "server.py")
+        monkeypatch.setattr(runner_pool, "RUNNER_SCRIPT", tmp_path / "server.py")
         started = await start_job(target, job(*shell(f"echo command >> trace; {script}")), lease_s=lease_s)
         return await wait_for_end(target, started), (tmp_path / "trace").read_text().splitlines()
 
@@ -62,12 +65,19 @@ async def test_command_does_not_run_if_claim_cannot_be_synced(trace, tmp_path):
     assert "command" not in (await trace(lease_s=math.inf))[1]
 
 
-@pytest.mark.parametrize("lease_s", [600, math.inf])
-async def test_output_is_synced_before_exit_report_exists(trace, lease_s):
-    _, events = await trace("echo 1 > $WARRENER_OUTPUT", lease_s)
+async def test_report_of_short_job_counts_only_until_the_next_boot(trace, target, monkeypatch):
+    assert (await trace("echo 1 > $WARRENER_OUTPUT"))[1] == ["command"]
+    assert attempt_dir.read_exit_status(target.get_attempt_dir(REF)).exit_code == 0
+    monkeypatch.setattr(system, "BOOT_ID", "later")
+    assert attempt_dir.read_exit_status(target.get_attempt_dir(REF)) is None
+
+
+@pytest.mark.parametrize(("lease_s", "long_s"), [(600, 0), (math.inf, 600)])
+async def test_output_is_synced_before_exit_report_exists(trace, lease_s, long_s):
+    _, events = await trace("echo 1 > $WARRENER_OUTPUT", lease_s, long_s)
     assert {f"claimed {OUT}/output.json", f"claimed {OUT}", f"claimed {ATTEMPT}"} <= set(events)
 
 
 async def test_job_fails_if_output_cannot_be_synced(trace):
-    ended, _ = await trace("echo 1 > $WARRENER_OUTPUT; touch failing-output.json")
+    ended, _ = await trace("echo 1 > $WARRENER_OUTPUT; touch failing-output.json", long_s=0)
     assert "output cannot be written to disk" in ended.error

@@ -13,16 +13,16 @@ from tests.support.attempts import get_runner_pid, is_alive
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.targets import local
+from warrener.targets import local, runner_pool
 
 NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 BREAKS = f"""
 import _socket, sys
-sys.path.append({str(local.FORK_SERVER_SCRIPT.parent)!r})
-import fork_server
+sys.path.append({str(runner_pool.RUNNER_SCRIPT.parents[2])!r})
+from warrener.runner import fork_server, job
 def claim_attempt():
     raise ValueError("no such luck")
-fork_server.runner.claim_attempt = claim_attempt
+fork_server.claim_attempt = claim_attempt
 fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
 
@@ -60,13 +60,13 @@ class TestForkServer:
         assert (await wait_for_end(target, third)).exit_code == 0
 
     async def test_fork_server_start_failure_is_reported(self, target, job, tmp_path, monkeypatch):
-        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "missing.py")
+        monkeypatch.setattr(runner_pool, "RUNNER_SCRIPT", tmp_path / "missing.py")
         with pytest.raises(TaskFailedError, match="no runner could be started"):
             await start_job(target, job("true"))
 
     async def test_immediate_runner_crash_is_reported_with_reason(self, target, job, tmp_path, monkeypatch):
         (tmp_path / "breaks.py").write_text(BREAKS)
-        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "breaks.py")
+        monkeypatch.setattr(runner_pool, "RUNNER_SCRIPT", tmp_path / "breaks.py")
         with pytest.raises(TaskFailedError, match=r"(?s)exited immediately: .*no such luck"):
             await start_job(target, job("true"))
 

@@ -10,7 +10,7 @@ import pytest
 from tests.contract.suites.targets import shell, start_job, wait_for_end
 from tests.support.attempts import get_command_pid, get_runner_pid, is_alive
 from tests.support.waiting import wait_until
-from warrener.targets import runner
+from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE
 from warrener.targets.base import AfterCommand
 
 WAITS = "echo up; while :; do sleep 0.05; done"
@@ -40,7 +40,7 @@ async def test_job_that_dies_just_before_its_runner_was_stopped_from_outside(tar
     after = AfterCommand(["touch", str(tmp_path / "after")])
     started, runner_pid = await start_and_signal(target, job(*shell(script), after=after), number)
     os.kill(runner_pid, number)
-    assert (await wait_for_end(target, started)).error == runner.EXTERNAL_STOP_MESSAGE
+    assert (await wait_for_end(target, started)).error == EXTERNAL_STOP_MESSAGE
     assert not (tmp_path / "after").exists()
 
 
@@ -55,7 +55,7 @@ async def test_any_exit_code_is_void_if_the_runner_had_the_signal_by_then(target
     await wait_until(lambda: not is_alive(command))
     os.kill(runner_pid, signal.SIGTERM)
     os.kill(runner_pid, signal.SIGCONT)
-    assert (await wait_for_end(target, started)).error == runner.EXTERNAL_STOP_MESSAGE
+    assert (await wait_for_end(target, started)).error == EXTERNAL_STOP_MESSAGE
 
 
 async def test_job_that_dies_just_before_its_worker_stops_it_has_that_reason(target, job):

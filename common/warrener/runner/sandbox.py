@@ -1,8 +1,8 @@
-"""The runner of jobs in a sandbox, and the first process of that sandbox. Both run without the warrener package.
+"""The runner of jobs in a sandbox, and the first process of that sandbox.
 
 The runner stays outside with the attempt's records, and starts Bubblewrap for each step. Bubblewrap alone would report
 a signal as an exit code, die of SIGTERM, and end the command's children without their grace time. It therefore runs
-with all signals blocked, and starts this script as process 1. The script gets the command and its variables through a
+with all signals blocked, and starts `main` as process 1. That gets the command and its variables through a
 descriptor, and writes two lines to a pipe: an empty one when it has forked the command, and later its wait status.
 """
 
@@ -15,20 +15,24 @@ import signal
 import sys
 import time
 
-TYPE_CHECKING = False
-if TYPE_CHECKING or __package__:
-    from warrener.core import system
-    from warrener.targets import runner
-else:
-    sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
-    import runner
-    import system
+from warrener.core import system
+from warrener.runner.files import parse_spec
+from warrener.runner.job import JobRunner
+from warrener.runner.processes import (
+    HANDLED_SIGNALS,
+    IGNORED_SIGNALS,
+    execute,
+    report_start_error,
+    select_signal_receivers,
+    send_signal,
+    set_rlimit,
+)
 
 START_WAIT_S = 1.0
 """A signal would miss a command that does not exist yet. The wait is short, because the lease may expire meanwhile."""
 
 
-class SandboxJobRunner(runner.JobRunner):
+class SandboxJobRunner(JobRunner):
     """Runs each step of a job in a sandbox."""
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
@@ -58,8 +62,10 @@ class SandboxJobRunner(runner.JobRunner):
         for descriptor in descriptors:
             os.set_inheritable(descriptor, True)
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
-        script = map(os.fsencode, (os.path.realpath(sys.executable), "-I", "-S", __file__, *map(str, descriptors)))
-        runner.execute([*self._sandbox, b"--as-pid-1", b"--chdir", self._directory, *script], dict(os.environb))
+        entry_point = os.path.join(os.path.dirname(__file__), "__main__.py")
+        python = (os.path.realpath(sys.executable), "-I", "-S")
+        script = map(os.fsencode, (*python, entry_point, "sandbox", *map(str, descriptors)))
+        execute([*self._sandbox, b"--as-pid-1", b"--chdir", self._directory, *script], dict(os.environb))
 
     def _pump(self, pipe: int) -> bool:
         return pipe == self._status_pipe or super()._pump(pipe)
@@ -90,28 +96,28 @@ class SandboxJobRunner(runner.JobRunner):
 
     def _signal_command(self, number: int) -> None:
         for command in system.list_descendants(self._command)[1:2]:  # It is the oldest child of process 1.
-            for pid in runner.select_signal_receivers(command, number):
-                runner.send_signal(pid, number)
+            for pid in select_signal_receivers(command, number):
+                send_signal(pid, number)
 
 
 def main(request_fd: int, status_fd: int, error_fd: int) -> None:
     """Run the command, report its status, and keep the sandbox alive until all of its processes have exited."""
     with open(request_fd, "rb") as file:
-        request = runner.parse_spec(file.read())
+        request = parse_spec(file.read())
     for descriptor in (status_fd, error_fd):
         os.set_inheritable(descriptor, False)
     if (command := os.fork()) == 0:
         try:
             os.setpgid(0, 0)
             os.write(status_fd, b"\n")
-            for number in runner.IGNORED_SIGNALS + runner.HANDLED_SIGNALS:
+            for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
             for maximum in request.get("max_processes", []):
-                runner.set_rlimit(resource.RLIMIT_NPROC, int(maximum))
-            runner.execute(request["argv"], dict(record.partition(b"=")[::2] for record in request["env"]))
+                set_rlimit(resource.RLIMIT_NPROC, int(maximum))
+            execute(request["argv"], dict(record.partition(b"=")[::2] for record in request["env"]))
         except OSError as error:
-            runner.report_start_error(error_fd, b"command", request["argv"][0], error)
+            report_start_error(error_fd, b"command", request["argv"][0], error)
         finally:
             os._exit(127)
     try:
@@ -122,7 +128,3 @@ def main(request_fd: int, status_fd: int, error_fd: int) -> None:
                 os.write(status_fd, b"%d\n" % status)
     except ChildProcessError:
         os._exit(0)
-
-
-if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))

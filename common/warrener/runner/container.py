@@ -1,7 +1,5 @@
 """The runner of jobs in containers, with the command-line clients of Docker, Podman and Apptainer.
 
-Like `runner.py`, which imports it for such jobs only, this module runs without the warrener package.
-
 **The engine starts only a shell.** Each step of a job gets a container whose first process is `/bin/sh`, which reads
 its script from the runner through standard input. The job's command, variables and secrets are in that script. They
 never reach the client's arguments or environment, or the engine's records, so they can neither steer the engine nor
@@ -37,16 +35,16 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from warrener.core import system
+from warrener.runner.files import read_text
+from warrener.runner.job import LEFTOVER_GRACE_S, JobRunner
+from warrener.runner.processes import KILL_TIMEOUT_S, select_signal_receivers, send_signal
+from warrener.runner.usage import ResourceUsageMonitor
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import resource
     from collections.abc import Iterator, Sequence
-if TYPE_CHECKING or __package__:
-    from warrener.core import system
-    from warrener.targets import runner
-else:
-    import runner
-    import system
 
 ENGINE_TIMEOUT_S = 30.0
 """How long a job waits for a daemon that may be restarting, and for the client to exit after the command."""
@@ -85,7 +83,7 @@ exec 3<&0
 """
 
 
-class ContainerUsageMonitor(runner.ResourceUsageMonitor):
+class ContainerUsageMonitor(ResourceUsageMonitor):
     """Measures the processes in a container instead of the engine's client."""
 
     def __init__(self, spec: dict[str, list[bytes]]) -> None:
@@ -331,9 +329,9 @@ class Container:
         for end in self._kill_pipe:
             os.close(end)
         self._kill_pipe = ()
-        deadline = time.monotonic() + runner.KILL_TIMEOUT_S
+        deadline = time.monotonic() + KILL_TIMEOUT_S
         while self._is_alive() and time.monotonic() < deadline:
-            runner.send_signal(self.shell, signal.SIGKILL)
+            send_signal(self.shell, signal.SIGKILL)
             time.sleep(0.01)
 
     def clean_up(self, *, is_removed: bool) -> None:
@@ -356,7 +354,7 @@ class Container:
         return system.is_running(self.shell, self._shell_start_time)
 
 
-class ContainerJobRunner(runner.JobRunner):
+class ContainerJobRunner(JobRunner):
     """Runs each step of an attempt in a container. To the base class, the command is the engine's client."""
 
     _usage: ContainerUsageMonitor
@@ -498,7 +496,7 @@ class ContainerJobRunner(runner.JobRunner):
         elif report.isdigit() and container.exit_code is None:
             container.exit_code = int(report) % 256
             if container.list_processes():
-                time.sleep(runner.LEFTOVER_GRACE_S)
+                time.sleep(LEFTOVER_GRACE_S)
             self._usage.detach()
             container.close_stdin()
             self._end_at = None
@@ -536,13 +534,13 @@ class ContainerJobRunner(runner.JobRunner):
         self._stop_reason = reason
         self._kill_at = time.monotonic() + (grace_s if processes else 0)
         for pid in processes:
-            runner.send_signal(pid, signal.SIGTERM)
-            runner.send_signal(pid, signal.SIGCONT)
+            send_signal(pid, signal.SIGTERM)
+            send_signal(pid, signal.SIGCONT)
 
     def _signal_command(self, number: int) -> None:
         for command in self._container.list_processes()[:1] if self._container else []:
-            for pid in runner.select_signal_receivers(command, number):
-                runner.send_signal(pid, number)
+            for pid in select_signal_receivers(command, number):
+                send_signal(pid, number)
 
     def _close(self) -> None:
         container = self._container
@@ -558,7 +556,7 @@ class ContainerJobRunner(runner.JobRunner):
             with suppress(KeyError, ValueError):
                 self._poll.unregister(container.stdin)
         is_removed = self._engine.is_apptainer or (client_code == 0 and container.exit_code is not None)
-        if container.exit_code is None and runner.read_text(container.exit_file) == "0":
+        if container.exit_code is None and read_text(container.exit_file) == "0":
             container.exit_code = 0
         container.clean_up(is_removed=is_removed)
         if container.exit_code is not None:
@@ -575,7 +573,7 @@ class ContainerJobRunner(runner.JobRunner):
 
 def expand_input(pattern: str) -> dict[str, str]:
     """Return the mounts, as sources by path, that make an input readable, including the symlinks in its directories."""
-    matches = glob.glob("*".join(map(glob.escape, pattern.split("*"))))  # noqa: PTH207
+    matches = glob.glob("*".join(map(glob.escape, pattern.split("*"))))
     mounts = {match: os.path.realpath(match) for match in matches}
     pending = [(Path(path), Path(source)) for path, source in mounts.items()]
     for path, source in pending:

@@ -24,15 +24,11 @@ import stat
 import time
 from contextlib import suppress
 
+from warrener.core import system
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-if TYPE_CHECKING or __package__:
-    from warrener.core import system
-else:
-    from runner import system
-
-# ruff: noqa: PTH116 - pathlib is avoided, as in the runner
 
 FASTEST_WRITE_BYTES_PER_S = 4 * 1024**3
 MIN_DISK_INTERVAL_S = 0.05
@@ -141,7 +137,7 @@ class DiskLimit:
 
     def _iter_own_files(self) -> Iterator[tuple[bytes, int | None, os.stat_result]]:
         """Yield the name, the open directory and the status of each file that the job has written in its own places."""
-        for name in os.listdir(b"."):  # noqa: PTH208
+        for name in os.listdir(b"."):
             if name.startswith(b"log.") and name != b"log.0":
                 yield from self._iter_if_written(name, None)
         for directory in self._directories:

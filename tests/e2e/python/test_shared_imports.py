@@ -1,0 +1,109 @@
+"""The calls of a run continue from one import of their module, unless a forked process could tell."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+
+CALLS = 4
+FLOW = """
+import json, os
+HERE = os.getcwd()
+with open("imports", "a") as log:
+    log.write("x")
+del log
+{top_level}
+from warrener import task, workflow
+
+@task(timeout="20s")
+def call(n: int):
+    return {expression}
+
+@workflow
+def main():
+    results = [call(n) for n in range({calls})]
+    with open("results.json", "w") as file:
+        json.dump(results, file)
+"""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Terminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory))
+        with terminal.run_up("--slots", "2"):
+            yield terminal
+
+
+def run_calls(server: Terminal, directory: Path, top_level: str, expression: str) -> tuple[list[object], bool]:
+    """Return the results of the calls, and whether they have shared an import."""
+    (directory / "flow.py").write_text(FLOW.format(top_level=top_level, expression=expression, calls=CALLS))
+    (directory / "data.txt").write_text("rows")
+    (directory / "imports").write_text("")
+    Terminal(directory, server.environment).check_output("run", "flow.py")
+    # The command and the workflow function import the module too.
+    return json.loads((directory / "results.json").read_text()), (directory / "imports").read_text() == "xxx"
+
+
+def slow(name: str, *values: object) -> object:
+    return pytest.param(*values, id=name, marks=pytest.mark.slow)
+
+
+POOL = "import concurrent.futures\nPOOL = concurrent.futures.ThreadPoolExecutor()\nPOOL.submit(int).result()"
+# The lock keeps the list from being replaced with the caller's.
+TEMPORARY = "import tempfile, threading\nT = [tempfile.TemporaryDirectory(), threading.Lock()]"
+SQLITE = "import sqlite3\nDB = sqlite3.connect('a.db')\nDB.execute('pragma user_version')"
+FIT = "len(KMeans(2).fit([[n] for n in range(5000)]).labels_)"
+
+
+@pytest.mark.parametrize(("top_level", "expression", "expected"), [
+    pytest.param("import sys", "hasattr(sys, 'used') or setattr(sys, 'used', True)", None, id="isolation"),
+    pytest.param("import signal\nsignal.signal(15, print)", "signal.getsignal(15) is print", True, id="handler"),
+    slow("matrix", "import numpy\nM = numpy.ones((200, 200)) @ numpy.ones((200, 200))", "(M @ M).item(0)", 8e6),
+    slow("setup", "os.makedirs('sub', exist_ok=True)\nos.environ['SET'] = 'yes'", "os.environ['SET']", "yes"),
+    slow("pandas", "import pandas", "int(pandas.Series([1, 2]).sum())", 3),
+    slow("polars", "import polars", "polars.DataFrame({'a': [1, 2]}).select(polars.sum('a')).item()", 3),
+    slow("sklearn", "from sklearn.cluster import KMeans", FIT, 5000),
+])  # fmt: skip
+def test_calls_share_a_harmless_import(server, tmp_path, top_level, expression, expected):
+    assert run_calls(server, tmp_path, top_level, expression) == ([expected] * CALLS, True)
+
+
+@pytest.mark.parametrize(("top_level", "expression", "expected"), [
+    pytest.param(POOL, "POOL.submit(int).result()", 0, id="threads"),
+    pytest.param("FILE = open('data.txt')", "FILE.read()", "rows", id="file"),
+    pytest.param(TEMPORARY, "os.path.isdir(T[0].name)", True, id="temporary"),
+    pytest.param("import mmap\nM = mmap.mmap(-1, 1)", "[M[0], M.write(b'x')]", [0, 1], id="mapping"),
+    slow("sqlite", SQLITE, "DB.execute('select 7').fetchone()[0]", 7),
+    slow("openmp", f"from sklearn.cluster import KMeans\n{FIT}", FIT, 5000),
+    slow("handler", "import atexit\natexit.register(lambda: None)", "1", 1),
+])  # fmt: skip
+def test_each_call_repeats_an_import_that_a_fork_would_break(server, tmp_path, top_level, expression, expected):
+    assert run_calls(server, tmp_path, top_level, expression) == ([expected] * CALLS, False)
+
+
+@pytest.mark.parametrize(("seeding", "different"), [("", 4), ("random.seed(1); numpy.random.seed(1)", 2)])
+def test_calls_repeat_their_random_numbers_only_after_a_seed(server, tmp_path, seeding, different):
+    top_level = f"import random, numpy.random\n{seeding}"
+    runs = [run_calls(server, tmp_path, top_level, "[random.random(), numpy.random.rand()]")[0] for _ in range(2)]
+    assert len({number for results in runs for pair in results for number in pair}) == different * CALLS
+
+
+def test_file_that_a_call_leaves_open_in_its_module_is_completed(server, tmp_path):
+    _, is_shared = run_calls(
+        server, tmp_path, "import gzip\nOPEN = []", "OPEN.append(gzip.open(f'{n}.gz', 'wt')) or OPEN[0].write('a')"
+    )
+    assert is_shared
+    assert [gzip.decompress((tmp_path / f"{n}.gz").read_bytes()) for n in range(CALLS)] == [b"a"] * CALLS
+
+
+def test_output_of_the_import_is_in_each_log(server, tmp_path):
+    assert run_calls(server, tmp_path, "print('loading')", "n") == ([0, 1, 2, 3], True)
+    assert "loading" in Terminal(tmp_path, server.environment).check_output("logs", "last", "call")
