@@ -1438,10 +1438,10 @@ components:
       title: ClaimBatch
       type: object
     ClaimGrant:
-      description: 'A scheduler''s permission for a worker to run an attempt, in reply to the worker''s request (claim).
+      description: 'A scheduler''s permission for a worker to run an attempt, in reply to its claim or with the dispatch.
 
 
-        `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.'
+        `seq` is the sequence number of the claim message, or else of a heartbeat. The lease starts when that was sent.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -1921,6 +1921,11 @@ components:
           - type: 'null'
           default: null
           title: Queued Until S
+        grant:
+          anyOf:
+          - $ref: '#/components/schemas/ClaimGrant'
+          - type: 'null'
+          default: null
       required:
       - run
       - n
@@ -2462,6 +2467,10 @@ components:
         supports_isolation:
           default: false
           title: Supports Isolation
+          type: boolean
+        accepts_grants:
+          default: false
+          title: Accepts Grants
           type: boolean
         detached_jobs:
           default: false

@@ -15,6 +15,8 @@ from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
+from warrener.worker.attempt_manager import AttemptManager
+from warrener.worker.models import GrantedClaim
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.workflows.spec import task_parser
 from warrener_services.gateway.events import deferred_task_callbacks
@@ -54,6 +56,17 @@ def _grant_twice() -> Sequence[Patch]:
         return original(tick, worker, message, claim)
 
     return [(claims, "_check_claim", refusal)]
+
+
+def _trust_old_grants() -> Sequence[Patch]:
+    """Count the lease of a grant that has come with its dispatch from its arrival, however long it has been queued."""
+
+    def find(manager: Any, item: Any) -> GrantedClaim | None:
+        grant = item.dispatch.grant
+        now_s = manager._clock.uptime_s()
+        return grant and GrantedClaim(grant.token, now_s, grant.run_site, grant.pickle_key, grant.dispatched_at)
+
+    return [(AttemptManager, "_find_usable_grant", find)]
 
 
 def _apply_late_reports() -> Sequence[Patch]:
@@ -217,6 +230,7 @@ def _ignore_callbacks() -> Sequence[Patch]:
 
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
+    "trust-old-grants": _trust_old_grants,
     "apply-late-reports": _apply_late_reports,
     "skip-the-workers-fence": _skip_the_workers_fence,
     "requeue-too-early": _requeue_before_lease_ends,

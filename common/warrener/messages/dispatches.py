@@ -59,6 +59,25 @@ class UploadDownloadLink(MessageModel):
     """The signature for `…/MANIFEST/run-values`, if a function's arguments refer to large parameters."""
 
 
+class ClaimGrant(AttemptScopedModel):
+    """A scheduler's permission for a worker to run an attempt, in reply to its claim or with the dispatch.
+
+    `seq` is the sequence number of the claim message, or else of a heartbeat. The lease starts when that was sent.
+    """
+
+    token: Token
+    seq: SequenceNumber
+    run_site: RunSite | None = None
+    """The run's site, if the attempt runs at a different site.
+
+    A run has no site before its first grant.
+    """
+    pickle_key: ShortString = ""
+    """For a job or a driver's call, the key for its pickled values. It depends on the worker's pool."""
+    dispatched_at: UtcDatetime | None = None
+    """When the attempt was last offered to the workers. It identifies this grant in `AttemptClaim.releases`."""
+
+
 class Dispatch(AttemptScopedModel):
     """An instruction to a worker to run one attempt of a task.
 
@@ -134,6 +153,8 @@ class Dispatch(AttemptScopedModel):
     """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
     queued_until_s: float | None = Field(default=None, ge=0, le=2**53, allow_inf_nan=False)
     """When `max_queued_s` ends, as a Unix time on the worker's clock. The worker sets this when it submits the job."""
+    grant: ClaimGrant | None = None
+    """The attempt's grant, if the receiver is the only worker that could have claimed it."""
 
     @property
     def chain_id(self) -> RunId:
@@ -164,25 +185,6 @@ class DispatchBatch(MessageBody):
     A scheduler names the same one of its shards in all batches, so that workers can combine the reports of many batches
     in one message. The default is the shard of the first dispatch.
     """
-
-
-class ClaimGrant(AttemptScopedModel):
-    """A scheduler's permission for a worker to run an attempt, in reply to the worker's request (claim).
-
-    `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.
-    """
-
-    token: Token
-    seq: SequenceNumber
-    run_site: RunSite | None = None
-    """The run's site, if the attempt runs at a different site.
-
-    The dispatch cannot carry this value, because a run has no site before its first grant.
-    """
-    pickle_key: ShortString = ""
-    """For a job or a driver's call, the key for its pickled values. It depends on the worker's pool."""
-    dispatched_at: UtcDatetime | None = None
-    """When the attempt was last offered to the workers. It identifies this grant in `AttemptClaim.releases`."""
 
 
 class ClaimRejection(AttemptScopedModel):

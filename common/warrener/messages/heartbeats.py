@@ -237,6 +237,8 @@ class Heartbeat(MessageBody):
     """The ID of the site's directory. Workers with the same ID share a file system."""
     supports_isolation: bool = False
     """Whether the worker can run a function call in a separate process."""
+    accepts_grants: bool = False
+    """Whether the worker understands `Dispatch.grant`, and is taking dispatches."""
     detached_jobs: bool = False
     """Whether the worker's jobs keep running without the worker and without a lease, as in a batch system."""
     needs_instance_token: bool = False

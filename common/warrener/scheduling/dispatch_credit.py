@@ -15,6 +15,9 @@ from typing import NamedTuple
 PREFETCH_WINDOW = timedelta(milliseconds=200)
 """How much work is queued beyond the free slots. It exceeds the round trip to the scheduler under load."""
 
+BULK_PREFETCH_WINDOW = timedelta(milliseconds=500)
+"""The same for jobs, which complete at a much lower rate than calls. They must still fill messages and ticks."""
+
 FREE_SOON_WINDOW = timedelta(milliseconds=50)
 """A slot that will be free within this time counts as free, because a dispatch can take this long to arrive."""
 
@@ -62,7 +65,7 @@ def compute_credit(
     if slots <= 0:
         return DispatchCredit(0, 0, 0)
     free = slots - in_flight
-    prefetch = math.ceil(per_second * PREFETCH_WINDOW.total_seconds())
+    prefetch = math.ceil(per_second * (BULK_PREFETCH_WINDOW if refills_in_bulk else PREFETCH_WINDOW).total_seconds())
     if refills_in_bulk and free + prefetch < prefetch // 2:
         return DispatchCredit(0, 0, 0)
     return DispatchCredit(max(0, free + prefetch), max(0, free + int(min(prefetch, ending_soon))), max(0, free))

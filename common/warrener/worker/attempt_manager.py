@@ -3,7 +3,7 @@
 An attempt starts in one of two ways:
 
 * A *claimed* attempt takes its slots and sends a claim to the scheduler. It runs when the claim is granted, provided
-  that enough of the lease remains.
+  that enough of the lease remains. A dispatch that has brought a recent grant along needs no claim.
 * A *direct* call runs immediately. If it is still running after a second, the worker requests a lease, and the grant
   turns it into a claimed attempt.
 
@@ -149,8 +149,14 @@ class AttemptManager:
         log_sender: LogSender,
         attempt_table: RunningAttemptTable,
         on_claim_result: Callable[[bool], None],
+        find_heartbeat_time_s: Callable[[int], float | None],
     ) -> None:
-        """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
+        """Create the manager.
+
+        `on_claim_result` is called after each claim with whether a scheduler answered. `find_heartbeat_time_s` returns
+        when this instance has sent the heartbeat with a number.
+        """
+        self._find_heartbeat_time_s = find_heartbeat_time_s
         self._identity = instance.identity
         self._clock = instance.clock
         self._spawn = instance.spawn
@@ -172,8 +178,8 @@ class AttemptManager:
         self._pending_claims: dict[AttemptRef, Literal["cancelled", "revoked"] | None] = {}
         """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
         self._recently_started = RecentAttemptSet()
-        self._cancelled = RecentAttemptSet()
-        """Attempts that were cancelled before they started here. They need a claim, which the scheduler refuses."""
+        self._stopped_early = RecentAttemptSet()
+        """Attempts that were stopped before they started here. They need a claim, which the scheduler refuses."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._claiming_tasks: set[asyncio.Future[Any]] = set()
         self._long_call_poll_scheduled = False
@@ -183,7 +189,7 @@ class AttemptManager:
     def start_pending(self) -> None:
         """Start as many pending dispatches as fit into the free slots."""
         while item := self._slots.take_next(self._handle_duplicate):
-            if is_direct(item) and item.ref not in self._cancelled:
+            if is_direct(item) and item.ref not in self._stopped_early:
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
                 claim = item.batch.prefetched_claims.pop(item.ref, None) or self._claim_with_batch(item)
@@ -193,6 +199,11 @@ class AttemptManager:
     async def requeue(self, batches: Sequence[DispatchDelivery]) -> None:
         """Return messages to their queue. One whose waiting dispatches were claimed first waits for their release."""
         for batch in batches:
+            for ref, grant in batch.grants.items() if not (batch.started or batch.is_withdrawn) else ():
+                if not self._is_known(ref):  # The scheduler must learn that the attempt is not running.
+                    self._pending_claims[ref] = None
+                    batch.prefetched_claims[ref] = released = asyncio.get_running_loop().create_future()
+                    released.set_result(GrantedClaim(grant.token, 0.0, dispatched_at=grant.dispatched_at))
             if batch.prefetched_claims and not batch.is_withdrawn:
                 batch.is_withdrawn = True
                 self._spawn_claiming(self._release_and_requeue(batch))
@@ -318,7 +329,21 @@ class AttemptManager:
 
     def _start_claim(self, item: PendingDispatch) -> ClaimTask:
         self._pending_claims[item.ref] = None
-        return self._spawn_claiming(self._request_claim(item.dispatch))
+        if (grant := self._find_usable_grant(item)) is None:
+            return self._spawn_claiming(self._request_claim(item.dispatch))
+        claim: ClaimTask = asyncio.get_running_loop().create_future()
+        claim.set_result(grant)
+        return claim
+
+    def _find_usable_grant(self, item: PendingDispatch) -> GrantedClaim | None:
+        """Return the grant in a dispatch, if it is meant for this instance and at least half of its lease remains."""
+        grant = item.batch.grants.get(item.ref)
+        if grant is None or item.ref in self._stopped_early:
+            return None
+        sent_s = self._find_heartbeat_time_s(grant.seq)
+        if sent_s is None or self._clock.uptime_s() > sent_s + item.dispatch.lease_s / 2:
+            return None
+        return GrantedClaim(grant.token, sent_s, grant.run_site, grant.pickle_key, grant.dispatched_at)
 
     def _spawn_claiming(self, request: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
         """Start an exchange with a scheduler, which `close` cancels."""
@@ -357,8 +382,9 @@ class AttemptManager:
                 await self.requeue([item.batch])
         if isinstance(reply, GrantedClaim):
             crash_point("worker.granted")
-            if reply.run_site is not None or reply.pickle_key:
-                dispatch = dispatch.model_copy(update={"run_site": reply.run_site, "pickle_key": reply.pickle_key})
+            if reply.run_site is not None or reply.pickle_key or dispatch.grant:
+                fields = {"run_site": reply.run_site, "pickle_key": reply.pickle_key, "grant": None}
+                dispatch = dispatch.model_copy(update=fields)
             until_s = reply.claimed_s + dispatch.lease_s
             if self._leases.has_time_left(until_s, dispatch.lease_s):
                 return self._register_granted(dispatch, reply.token, until_s, stop)
@@ -508,8 +534,8 @@ class AttemptManager:
         if stop.ref in self._pending_claims:
             self._pending_claims[stop.ref] = stop.reason
         attempt = self._active.get(stop.ref)
-        if attempt is None and stop.reason == "cancelled":
-            self._cancelled.add(stop.ref, self._clock.uptime_s())
+        if attempt is None:
+            self._stopped_early.add(stop.ref, self._clock.uptime_s())
         if attempt is None or attempt.finished or (stop.reason == "revoked" and not attempt.claimed):
             return
         log.info("stopping an attempt", attempt=str(stop.ref), reason=stop.reason)

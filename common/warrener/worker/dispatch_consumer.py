@@ -106,6 +106,10 @@ class DispatchConsumer:
         if self._subscription is not None:
             await self._subscription.close()
 
+    def is_consuming(self) -> bool:
+        """Return whether a dispatch would be taken as soon as a slot is free."""
+        return self._pause_reasons <= {"full"}
+
     def on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - used as a callback
         """Record whether a scheduler answered a request to run an attempt. If none did, pause taking new dispatches."""
         if answered:
@@ -157,6 +161,8 @@ class DispatchConsumer:
         )
         direct = self._is_direct(delivery, message)
         batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.dispatches))
+        if not delivery.redelivered:
+            batch.grants = {dispatch.ref: dispatch.grant for dispatch in message.dispatches if dispatch.grant}
         self._slots.enqueue(batch, message.dispatches)
 
     def _verify_and_decode(self, delivery: BrokerDelivery) -> DispatchBatch:

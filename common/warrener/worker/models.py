@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal, NamedTuple
@@ -15,7 +15,7 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite
+from warrener.messages.dispatches import ClaimGrant, ClaimRejection, Dispatch, RunSite
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
 from warrener.messages.usage_and_progress import ProgressReport
@@ -62,6 +62,8 @@ class DispatchDelivery:
         default_factory=dict
     )
     """The claims of its dispatches that are still waiting for a slot."""
+    grants: Mapping[AttemptRef, ClaimGrant] = field(default_factory=dict)
+    """The grants that have come with its dispatches, unless the message has been returned before."""
 
 
 async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:

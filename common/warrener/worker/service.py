@@ -107,8 +107,10 @@ class WorkerService:
             log_sender=self._log_sender,
             attempt_table=self._history.attempt_table,
             on_claim_result=self._on_claim_result,
+            find_heartbeat_time_s=self.heartbeats.find_send_time_s,
         )
         self._consumer = DispatchConsumer(instance, self.slots, self._attempts, self._on_queue_lost)
+        self.heartbeats.is_consuming = self._consumer.is_consuming
         self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)
 
     def get_tag(self) -> WorkerGossipTag:

@@ -54,17 +54,17 @@ def count_commits(counts: Counter[str]) -> int:
 
 
 @pytest.mark.parametrize("length", [10, 30])
-def test_job_in_a_chain_takes_one_dispatch_seven_messages_and_two_commits(
+def test_job_in_a_chain_takes_one_dispatch_five_messages_and_one_commit(
     server: CountedServer, directory: Path, length: int
 ) -> None:
     for_each_run = 9
     chain = write_chain(directory, length)
     first = server.count("run", chain)
     assert first["message dispatches/1"] == length
-    assert count_messages(first) <= 7 * length + for_each_run
+    assert count_messages(first) <= 5 * length + for_each_run
     # A busy machine adds commits as time passes, which these periodic messages measure.
     timed = first["message heartbeat/1"] + 2 * first["message demand/1"]
-    assert count_commits(first) - timed <= 2 * length + for_each_run
+    assert count_commits(first) - timed <= length + for_each_run
     unchanged = server.count("run", chain)
     assert unchanged["message dispatches/1"] <= 2
     assert count_commits(unchanged) <= 2 * for_each_run
@@ -110,7 +110,7 @@ def test_short_jobs_of_a_map_share_their_messages_and_hits_need_none(
     # A job that is running at a heartbeat reports its usage, and narrows its lease in the cache once.
     outlasting = size if first["message heartbeat/1"] else 0
     assert count_rows(first) <= 8 * size + 4 * outlasting + for_each_run
-    assert count_thread_calls(first) <= 7 * size + 2 * outlasting + for_each_run
+    assert count_thread_calls(first) <= 2 * size + 2 * outlasting + for_each_run
     unchanged = server.count("run", workflow)
     assert unchanged["message dispatches/1"] <= 4
     assert count_commits(unchanged) - unchanged["message heartbeat/1"] <= 15
@@ -142,10 +142,10 @@ def test_call_in_a_chain_costs_a_job_and_a_turn(server: CountedServer, directory
     counts = server.count("run", "flow.py", "-p", f"length={length}")
     assert counts["message dispatches/1"] <= 2 * length + 2
     for_each_run += 4 * counts["message heartbeat/1"]  # Each one may find a job running, and report on it.
-    assert count_commits(counts) <= 4 * length + for_each_run
-    assert count_messages(counts) <= 14 * length + for_each_run
+    assert count_commits(counts) <= 2 * length + for_each_run
+    assert count_messages(counts) <= 10 * length + for_each_run
     assert count_rows(counts) <= 10 * length + for_each_run
-    assert count_thread_calls(counts) <= 11 * length + for_each_run
+    assert count_thread_calls(counts) <= 7 * length + for_each_run
 
 
 _FILE_CALLS = "trace=/^(exec|link|mkdir|rename|rmdir|symlink|unlink)"

@@ -45,7 +45,7 @@ def test_prefetch_is_limited_to_slots_about_to_become_free(
 
 
 def test_bulk_refill_waits_until_half_of_the_prefetch_is_used_up() -> None:
-    totals = [compute_credit(slots=2, in_flight=n, per_second=50, refills_in_bulk=True).total for n in (0, 7, 8, 12)]
+    totals = [compute_credit(slots=2, in_flight=n, per_second=20, refills_in_bulk=True).total for n in (0, 7, 8, 12)]
     assert totals == [12, 5, 0, 0]
 
 

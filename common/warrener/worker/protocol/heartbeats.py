@@ -7,7 +7,7 @@ of schedulers that are currently down.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 
 from cachetools import FIFOCache
@@ -87,6 +87,7 @@ class HeartbeatSender:
         """The latest measurements of the disks that the worker writes to."""
 
         self.state: Literal["up", "draining", "leaving"] = "up"
+        self.is_consuming: Callable[[], bool] = lambda: False
         self.recovery_complete = False
         """Whether all attempts of earlier instances were recovered. If so, every unlisted attempt has stopped."""
         self._include_attributes = True
@@ -115,6 +116,10 @@ class HeartbeatSender:
         sent_s = self._sent_s.get(extension.seq)
         if sent_s is not None:
             self._leases.extend(extension, sent_s)
+
+    def find_send_time_s(self, seq: int) -> float | None:
+        """Return when this instance has sent the heartbeat with a number, if it has."""
+        return self._sent_s.get(seq)
 
     def is_authentic(self, reply: SchedulerReplyToWorker) -> bool:
         """Return whether a reply really comes from a scheduler.
@@ -210,6 +215,7 @@ class HeartbeatSender:
             digest=self.digest,
             attributes=self._dependencies.attributes if include_attributes else None,
             lost_queues=self._list_lost_queues(),
+            accepts_grants=self.state == "up" and self.is_consuming(),
             supports_isolation=identity.kind is TaskKind.CALL,
             detached_jobs=identity.detached_jobs,
             needs_instance_token=identity.detached_jobs and self._history.needs_token,

@@ -37,6 +37,7 @@ from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
 from warrener.workflows.quotas import describe_full_storage
+from warrener_services.scheduler.dispatch.grants import find_only_taker, grant_with_dispatch
 from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
     build_attempt_spec,
@@ -49,11 +50,13 @@ from warrener_services.scheduler.lifecycle.python import serialize_page
 from warrener_services.scheduler.lifecycle.reuse import get_touch_request, list_known_inputs
 from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
 _UPLOAD_URL_TTL = timedelta(days=1)
 _MAX_QUEUE_TIME = _UPLOAD_URL_TTL / 2
 """When a dispatch that needs a claim expires at the latest, so that no backlog outlasts the download address in it."""
+_MAX_GRANTS_PER_PASS = 4
 MAX_BATCH_BYTES = 512 * 1024
 """The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
 
@@ -64,7 +67,10 @@ class _SerializedDispatch(NamedTuple):
 
 
 def send_dispatches(
-    tick: Tick, dispatched: Sequence[tuple[TaskRow, float | None]], task_queue: TaskQueue, workers: int
+    tick: Tick,
+    dispatched: Sequence[tuple[TaskRow, float | None]],
+    task_queue: TaskQueue,
+    workers: Sequence[WorkerRecord],
 ) -> None:
     """Send the dispatch messages for these tasks: one message per task, except that short jobs and calls are batched.
 
@@ -75,7 +81,14 @@ def send_dispatches(
     jobs: list[TaskRow] = []
     has_history = True
     long_s = LONG_TASK_DURATION.total_seconds()
+    in_flight = tick.state.attempts.queue_loads[dispatched[0][0].pool_queue].in_flight if dispatched else 0
+    job_batch_size = compute_job_batch_size(in_flight=in_flight, workers=len(workers))
+    # Tasks that are dispatched in bulk share their claims, which costs less than a message for each.
+    is_few = 0 < len(dispatched) <= _MAX_GRANTS_PER_PASS
+    taker = find_only_taker(tick, workers, in_flight) if is_few else None
     for row, seconds in dispatched:
+        if taker is not None and not is_direct(tick, row) and _send_with_grant(tick, row, taker):
+            continue
         if _is_batchable_job(row) and seconds is not None and seconds < long_s:
             jobs.append(row)
             continue
@@ -99,11 +112,20 @@ def send_dispatches(
                 ttl=tick.config.dispatch_timeout if row.slots > 1 else None,
             )
     for group in filter(None, batchable.values()):
-        for batch in _split_into_batches(tick.state, group, workers, has_history=has_history):
+        for batch in _split_into_batches(tick.state, group, len(workers), has_history=has_history):
             send_batch(tick, batch, task_queue)
     if jobs:
-        in_flight = tick.state.attempts.queue_loads[jobs[0].pool_queue].in_flight
-        _send_jobs(tick, jobs, task_queue, compute_job_batch_size(in_flight=in_flight, workers=workers))
+        _send_jobs(tick, jobs, task_queue, job_batch_size)
+
+
+def _send_with_grant(tick: Tick, row: TaskRow, worker: WorkerRecord) -> bool:
+    """Send a task to a worker's own queue together with its grant, and return whether that was possible."""
+    grant = grant_with_dispatch(tick, row, worker)
+    if grant is not None:
+        (dispatch,) = _serialize_each(tick, [row], claim=True)
+        text = f'{dispatch.text[:-1]},"grant":{grant.model_dump_json(exclude_defaults=True)}}}'
+        _send(tick, [dispatch._replace(text=text)], task_queues.get_worker_queue(worker.name), claim=True, ttl=None)
+    return grant is not None
 
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:

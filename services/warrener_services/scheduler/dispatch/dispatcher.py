@@ -199,7 +199,7 @@ class _QueueDispatcher:
         if self._load.is_cut_short:
             self._state.schedule_poll(self._tick.now)
         self._placer.improve()
-        send_dispatches(self._tick, self._dispatched, self._task_queue, len(self._workers))
+        send_dispatches(self._tick, self._dispatched, self._task_queue, self._workers)
 
     def _serve_next_queue(self) -> bool:
         """Try to dispatch from the ready queue that is next in order, and return whether to go on dispatching."""

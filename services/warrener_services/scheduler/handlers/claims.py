@@ -7,18 +7,16 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
 from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FILE_REQUEST_ROLES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import ClaimGrant, ClaimRejection
+from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.reports import AttemptClaim, ClaimBatch
+from warrener_services.scheduler.dispatch.grants import build_grant, grant_attempt
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.lifecycle.attempts import expire_if_late, requeue
 from warrener_services.scheduler.lifecycle.reuse import is_still_miss, preload_entries, recall
 from warrener_services.scheduler.lifecycle.sites import (
-    get_cross_site_origin,
     get_required_location,
-    pin_run_to_site,
     uses_run_directory,
 )
 from warrener_services.scheduler.state.workers.models import WorkerRecord
@@ -90,29 +88,11 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
             continue
         row = tick.state.attempts.in_flight[claim.task]
         if row.state is TaskState.DISPATCHED:
-            _grant(tick, row, worker, message)
-            pin_run_to_site(tick, row, location)
+            tick.state.fleet.mark_responsive(message.worker)
+            grant_attempt(tick, row, worker, message.instance_id, location)
         else:  # The claim is a repeat. The worker measures its lease from this claim, so extend the lease to match.
             tick.state.attempts.leases[row.ref] = tick.config.get_lease_expiry(row, tick.now)
-        token = tick.config.keys.claims.token(claim.ref, message.worker, message.instance_id)
-        run_site = get_cross_site_origin(tick, row, location)
-        # A pickle would let a confined job run code in a long-running worker, outside its container.
-        has_key = row.kind == TaskKind.JOB or (
-            row.policy.is_dynamic and row.pool not in tick.state.fleet.pools.confined
-        )
-        key = tick.config.keys.claims.pickle_key(row.project, row.owner or "", worker.pool) if has_key else ""
-        replies.grants.append(
-            ClaimGrant(
-                run=claim.run,
-                n=claim.n,
-                attempt=claim.attempt,
-                token=token,
-                seq=message.seq,
-                run_site=run_site,
-                pickle_key=key,
-                dispatched_at=row.dispatched_at,
-            )
-        )
+        replies.grants.append(build_grant(tick, row, worker, location, message.seq))
 
 
 def process_pending_claims(tick: Tick) -> None:
@@ -216,25 +196,6 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
     tick.state.attempts.leases.pop(row.ref, None)
     if row.due_at is None or due_at < row.due_at:
         tick.set_timer(row, due_at)
-
-
-def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) -> None:
-    due_at = tick.config.get_lease_expiry(row, tick.now)
-    tick.state.attempts.leases.pop(
-        row.ref, None
-    )  # Drop the extension that the dispatch got when the state was reloaded.
-    tick.state.fleet.mark_responsive(message.worker)
-    outlives = worker.row.detached_jobs and row.role not in FILE_REQUEST_ROLES
-    if outlives or row.flags:
-        tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
-    tick.transition(
-        row,
-        TaskTransition.ENQUEUE if outlives else TaskTransition.GRANT,
-        worker=message.worker,
-        instance_id=message.instance_id,
-        started_at=None if outlives else tick.now,
-        due_at=due_at,
-    )
 
 
 def _release(tick: Tick, message: ClaimBatch, claim: AttemptClaim) -> None:

@@ -159,7 +159,7 @@ def test_tasks_held_for_dead_worker_do_not_use_capacity_of_other_workers(harness
 def test_urgent_job_overtakes_prefetched_jobs_that_turn_out_to_be_slow(harness: SchedulerHarness) -> None:
     worker = make_job_worker("job-a", slots=2)
     harness.add_workers(worker)
-    harness.engine.state.attempts.queue_loads[get_job_queue(None)].per_second = 50
+    harness.engine.state.attempts.queue_loads[get_job_queue(None)].per_second = 20
     harness.submit({f"bulk{n}": job(expected_duration="10ms") for n in range(30)})
     prefetched = [name for _, names, _ in harness.routes for name in names]
     harness.advance(seconds=5)

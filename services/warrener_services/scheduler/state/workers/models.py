@@ -48,6 +48,8 @@ class WorkerRecord:
     limit: WorkerSlotLimit = NO_SLOT_LIMIT
     """The slot limit that the worker should apply. `row.slot_limit` is the one that it is applying."""
     isolates: bool = False
+    accepts_grants: bool = False
+    """Whether `seq` comes from a heartbeat that has said so, and not from the database."""
     previous_heartbeat_at: datetime | None = None
     """The time of the previous instance's last heartbeat, or None if this scheduler has seen no other instance."""
 

@@ -254,6 +254,7 @@ class WorkerRegistry:
             row=row,
             pool=row.pool,
             isolates=heartbeat.supports_isolation,
+            accepts_grants=heartbeat.accepts_grants,
             dedicated=frozenset(row.dedicated),
             digest=heartbeat.digest,
             attributes=get_worker_attributes(row),
