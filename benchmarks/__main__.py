@@ -53,6 +53,10 @@ def main() -> int:  # noqa: PLR0911 - one for each command
         from benchmarks.everyday.command import main as everyday
 
         return everyday(sys.argv[2:])
+    if sys.argv[1:2] == ["features"]:
+        from benchmarks.features import main as features
+
+        return features(sys.argv[2:])
     if sys.argv[1:] == ["watching"]:
         from benchmarks.watching import main as watching
 
@@ -192,6 +196,7 @@ def _parse_options() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
         "To compare with other systems, see `everyday --help`, `--against --help` and `--against-queues --help`.\n"
+        "To time every feature through every interface, see `features --help`.\n"
         "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]
