@@ -340,6 +340,8 @@ class AttemptManager:
         grant = item.batch.grants.get(item.ref)
         if grant is None or item.ref in self._stopped_early:
             return None
+        if item.dispatch.secrets and not self.secrets_key.is_known():  # The reply to a claim brings the key.
+            return None
         sent_s = self._find_heartbeat_time_s(grant.seq)
         if sent_s is None or self._clock.uptime_s() > sent_s + item.dispatch.lease_s / 2:
             return None

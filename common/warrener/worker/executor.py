@@ -305,6 +305,9 @@ class PoolSecretsKey:
         self._key = key
         self._is_known.set()
 
+    def is_known(self) -> bool:
+        return self._is_known.is_set()
+
     async def get(self) -> str:
         """Return the key. After a restart, this waits for the first reply of a scheduler."""
         await self._is_known.wait()
