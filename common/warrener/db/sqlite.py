@@ -106,8 +106,8 @@ def execute_script(connection: Connection, script: str) -> None:
     connection.exec_driver_sql(statement)
 
 
-_PAGE_CACHE_KIB = 8 * 1024
-"""The default of 2 MiB cannot hold the indexes of a few thousand cached results, which are used in random order."""
+_PAGE_CACHE_KIB = 64 * 1024
+"""Enough for the results of 30,000 cached jobs, which are used in random order. A smaller database uses less."""
 _WAL_TIMEOUT_S = 10.0
 
 
