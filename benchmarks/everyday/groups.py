@@ -76,9 +76,11 @@ def _run_steps(steps: Sequence[workflows.Step], pattern: str, project: Project) 
     yield project.run_pipeline("unchanged", 0, pattern.format(seed=seed))
 
 
-def _run_large_result(project: Project) -> Iterator[Measurement]:
+def _run_large_result(project: Project, *, is_in_place: bool = False) -> Iterator[Measurement]:
     steps = workflows.LARGE_RESULT_STEPS
-    workflows.write_pipeline(project.product, steps, project.directory)
+    workflows.write_pipeline(project.product, steps, project.directory, is_in_place=is_in_place)
+    if is_in_place:
+        project.result_file = project.directory / steps[-1].output
     source = project.directory / "seed.txt"
     block = random.randbytes(10**6)
     with source.open("wb") as file:
@@ -126,10 +128,12 @@ def _run_file_guard(project: Project) -> Iterator[Measurement]:
 
 
 def _run_tasks(
-    size: int, project: Project, *, is_chain: bool = False, uses_pandas: bool = False
+    size: int, project: Project, *, is_chain: bool = False, uses_pandas: bool = False, uses_worker: bool = False
 ) -> Iterator[Measurement]:
     seed = _choose_seed()
-    program = workflows.render_program(project.product, size, seed, is_chain=is_chain, uses_pandas=uses_pandas)
+    program = workflows.render_program(
+        project.product, size, seed, is_chain=is_chain, uses_pandas=uses_pandas, uses_worker=uses_worker
+    )
     (project.directory / "flow.py").write_text(program)
     yield project.run_program("", size, seed + size if is_chain else sum(n * (seed + n) for n in range(1, size + 1)))
 
@@ -155,8 +159,16 @@ _GROUPS = {
         partial(_run_steps, workflows.LARGE_FILE_STEPS, rf"\d+ {workflows.LARGE_FILE_BYTES + 13}\n{{seed}}\n"),
     ),
     "large-result": Group("A source and a result of 1 GB", FILE_PEERS, _run_large_result),
+    "large-in-place": Group(
+        "A source and a result of 1 GB, with `workdir: project`",
+        FILE_PEERS,
+        partial(_run_large_result, is_in_place=True),
+    ),
     "task-one": Group("One function", PYTHON_PEERS, partial(_run_tasks, 1, is_chain=True)),
     "task-map": Group("Map of 200 functions", PYTHON_PEERS, partial(_run_tasks, 200)),
+    "task-worker": Group(
+        "Map of 200 functions with `worker=`", PYTHON_PEERS, partial(_run_tasks, 200, uses_worker=True)
+    ),
     "task-pandas": Group("Map of 200 functions with pandas", PYTHON_PEERS, partial(_run_tasks, 200, uses_pandas=True)),
     "task-chain": Group("Chain of 50 functions", PYTHON_PEERS, partial(_run_tasks, 50, is_chain=True)),
     "file-guard": Group("The cache notices every change", (), _run_file_guard),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -142,8 +143,13 @@ def main() -> int:
 """Fails if tasks share state or random numbers. Its result shows which code and which variables they had."""
 
 
-def render_program(product: str, size: int, seed: int, *, is_chain: bool, uses_pandas: bool) -> str:
-    """Return a Python workflow of `size` tasks that each add one, starting from `seed`, as a chain or as a map."""
+def render_program(
+    product: str, size: int, seed: int, *, is_chain: bool, uses_pandas: bool, uses_worker: bool = False
+) -> str:
+    """Return a Python workflow of `size` tasks that each add one, starting from `seed`, as a chain or as a map.
+
+    With `uses_worker`, Warrener's calls share a process, as those of the other systems always do.
+    """
     header = _PROGRAM_HEADER.format(
         imports="import pandas" if uses_pandas else "",
         expression="int(pandas.Series([x, 1]).sum())" if uses_pandas else "x + 1",
@@ -152,7 +158,8 @@ def render_program(product: str, size: int, seed: int, *, is_chain: bool, uses_p
         is_chain=is_chain,
         slots=SLOTS,
     )
-    return header + _PROGRAMS[product]
+    program = _PROGRAMS[product]
+    return header + (program.replace("@task\n", '@task(worker="bench")\n') if uses_worker else program)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,13 +197,14 @@ LARGE_RESULT_STEPS = [
 ]
 
 
-def write_pipeline(product: str, steps: Sequence[Step], directory: Path) -> None:
-    """Write the workflow file of a pipeline whose result is `total.txt`."""
-    {"warrener": _write_yaml, "snakemake": _write_snakefile, "make": _write_makefile}[product](steps, directory)
+def write_pipeline(product: str, steps: Sequence[Step], directory: Path, *, is_in_place: bool = False) -> None:
+    """Write the workflow file of a pipeline whose result is `total.txt`. `is_in_place` concerns only Warrener."""
+    write_yaml = partial(_write_yaml, is_in_place=is_in_place)
+    {"warrener": write_yaml, "snakemake": _write_snakefile, "make": _write_makefile}[product](steps, directory)
 
 
-def _write_yaml(steps: Sequence[Step], directory: Path) -> None:
-    lines = ["workflow: bench", "publish: [total.txt]", "tasks:"]
+def _write_yaml(steps: Sequence[Step], directory: Path, *, is_in_place: bool) -> None:
+    lines = ["workflow: bench", "defaults: {workdir: project}" if is_in_place else "publish: [total.txt]", "tasks:"]
     for step in steps:
         lines += [
             f"  {step.name}:",
