@@ -270,7 +270,7 @@ class JobStarter:
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if rest is not None:
-            job = replace(job, stage=rest, directory=Path.cwd() / job.directory)  # A runner is in another directory.
+            job = replace(job, stage=rest, directory=Path(job.directory).absolute())  # A runner works elsewhere.
         return await attempt.isolation.wrap(dispatch, spec, job, mounts)
 
     async def _add_command_settings(self, assignment: AssignedAttempt, job: Job) -> Job:
