@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -199,8 +198,10 @@ LARGE_RESULT_STEPS = [
 
 def write_pipeline(product: str, steps: Sequence[Step], directory: Path, *, is_in_place: bool = False) -> None:
     """Write the workflow file of a pipeline whose result is `total.txt`. `is_in_place` concerns only Warrener."""
-    write_yaml = partial(_write_yaml, is_in_place=is_in_place)
-    {"warrener": write_yaml, "snakemake": _write_snakefile, "make": _write_makefile}[product](steps, directory)
+    if product == "warrener":
+        _write_yaml(steps, directory, is_in_place=is_in_place)
+    else:
+        {"snakemake": _write_snakefile, "make": _write_makefile}[product](steps, directory)
 
 
 def _write_yaml(steps: Sequence[Step], directory: Path, *, is_in_place: bool) -> None:
