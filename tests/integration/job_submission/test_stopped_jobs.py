@@ -142,7 +142,8 @@ async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
 
 
 async def test_stop_while_output_is_read_keeps_result(worker, monkeypatch):
-    assignment, reading = worker.make_assignment(SEVEN), BlockedCall(finisher.get_job_output)
+    # The result of a silent job comes with the runner's reply, so nothing would be read.
+    assignment, reading = worker.make_assignment(f"echo text; {SEVEN}"), BlockedCall(finisher.get_job_output)
     monkeypatch.setattr(finisher, "get_job_output", reading)
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(reading.called.is_set)

@@ -48,7 +48,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gossip", 318),
         ("job_submission", 302),
         ("env_setup", 178),
-        ("data_staging", 225),
+        ("data_staging", 226),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

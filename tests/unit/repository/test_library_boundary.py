@@ -6,9 +6,7 @@ import grimp  # The import graph library on which import-linter is built.
 
 EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
-    "warrener.runner.__main__": "It is started as a separate process.",
-    "warrener.runner.function_server": "It is the entry point of the servers of function jobs.",
-    "warrener.runner.fork_safety": "It is a part of `function_server`.",
+    "warrener.runner": "It is a program of its own, which is started on the host of a job.",
     "warrener.sdk.job_main": "It is the entry point of function jobs.",
     "warrener.sdk.finalization": "It is a part of `job_main`.",
     "warrener.sdk.worker_process": "It is a part of `job_main`.",
