@@ -269,8 +269,8 @@ class JobStarter:
         await self._checkpoints.restore(assignment)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
-        if rest is not None:
-            job = replace(job, stage=rest, directory=Path(job.directory).absolute())  # A runner works elsewhere.
+        if rest is not None:  # The runner has another working directory.
+            job = replace(job, stage=rest, directory=Path(job.directory).absolute())  # noqa: ASYNC240
         return await attempt.isolation.wrap(dispatch, spec, job, mounts)
 
     async def _add_command_settings(self, assignment: AssignedAttempt, job: Job) -> Job:
