@@ -55,8 +55,9 @@ ALTER TABLE attempts ADD COLUMN number INTEGER;
 -- A command in the project now stops at its old outputs. Those of deployed workflows and of unfinished runs keep them,
 -- as before. A script used to delete its old files, but not its directories and patterns. The deployed definition gets
 -- another digest, so that a file which is run without the setting does not find it.
+-- Without `json`, newer versions of SQLite take the result of a subquery for text.
 CREATE TEMPORARY TABLE keeping AS
-SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, json_set(definition, '$.tasks', (
+SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, json_set(definition, '$.tasks', json((
     SELECT json_group_object(key, json(CASE
         WHEN type != 'object' THEN json_quote(value)
         WHEN coalesce(json_extract(value, '$.workdir'), json_extract(definition, '$.defaults.workdir'), '') != 'project'
@@ -65,7 +66,7 @@ SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection,
         WHEN coalesce(json_type(value, '$.shell'), json_type(value, '$.argv'), json_type(value, '$.program')) IS NOT NULL
         THEN json_set(value, '$.old_outputs', 'keep') ELSE value END))
     FROM json_each(definition, '$.tasks')
-)) AS definition
+))) AS definition
 FROM workflows WHERE digest IN (SELECT digest FROM deployed) AND definition LIKE '%"workdir":"project"%';
 INSERT INTO workflows (digest, definition, package, is_selection) SELECT new_digest, definition, package, is_selection FROM keeping;
 UPDATE deployed SET digest = substr(digest, 5) || '0003' WHERE digest IN (SELECT digest FROM keeping);
