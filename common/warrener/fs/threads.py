@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import copy_context
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import Generic, ParamSpec, TypeVar
 
 from warrener.fs.cancellation import cancellation_check
 
@@ -34,23 +34,33 @@ def _raise_if(cancelled: list[bool]) -> None:
         raise asyncio.CancelledError
 
 
-def bind_to_loop(callback: Callable[P, None]) -> Callable[P, None]:
-    """Return a function that any thread may call, and that runs `callback` on the current event loop.
+class LoopCallback(Generic[P]):
+    """A function that any thread may call, and that runs `callback` on the current event loop, in the order of calls.
 
-    On the loop's own thread, it runs at once. The calls of another thread run in their order, and before a coroutine
-    that awaits that thread's result continues.
+    On the loop's own thread, it runs at once. To await a thread is not enough to have its calls run, because the
+    result of a quick thread is returned without a pass of the loop. `flush` runs them.
     """
-    loop = asyncio.get_running_loop()
-    loop_thread = threading.get_ident()
 
-    def call(*args: P.args, **kwargs: P.kwargs) -> None:
-        if threading.get_ident() == loop_thread:
-            callback(*args, **kwargs)
+    def __init__(self, callback: Callable[P, None]) -> None:
+        self._callback = callback
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
+        self._pending: list[Callable[[], None]] = []
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        self._pending.append(partial(self._callback, *args, **kwargs))
+        if threading.get_ident() == self._loop_thread:
+            self.flush()
             return
         with suppress(RuntimeError):  # The thread has outlived the loop.
-            loop.call_soon_threadsafe(partial(callback, *args, **kwargs))
+            self._loop.call_soon_threadsafe(self.flush)
 
-    return call
+    def flush(self) -> None:
+        """Run the calls that other threads have made so far. Only the loop's thread may call this."""
+        calls = self._pending[:]
+        del self._pending[: len(calls)]
+        for call in calls:
+            call()
 
 
 @asynccontextmanager

@@ -79,6 +79,7 @@ class AttemptRunner:
             add_details(result, assignment)
             if FILES_FIELD not in assignment.dispatch.body:
                 self.outcomes[result.outcome] += 1
+        attempt.flush_log()
         attempt.finished = True
         assignment.log = discard_log
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal, NamedTuple
@@ -132,6 +132,8 @@ class ActiveAttempt:
     """Whether the attempt has run to its end or has been dropped."""
     log_chunks: Sequence[LogChunk] = ()
     """For a direct call, the log chunks that must be sent before the report."""
+    flush_log: Callable[[], None] = lambda: None
+    """Adds the text that other threads have passed to `assignment.log`."""
 
     @property
     def dispatch(self) -> Dispatch:

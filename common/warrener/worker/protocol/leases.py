@@ -13,7 +13,7 @@ import structlog
 
 from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef
-from warrener.fs.threads import bind_to_loop
+from warrener.fs.threads import LoopCallback
 from warrener.messages.dispatches import LeaseExtension
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
@@ -48,7 +48,7 @@ class AttemptLeaseTracker:
     def hold(self, attempt: ActiveAttempt) -> None:
         """Start tracking an attempt's lease."""
         self.held[attempt.ref] = attempt
-        attempt.assignment.request_heartbeat = bind_to_loop(self._request_heartbeat)
+        attempt.assignment.request_heartbeat = LoopCallback(self._request_heartbeat)
         if self._history.needs_token and attempt.assignment.instance_id == self._instance.identity.instance_id:
             self._instance.spawn(self._history.save_token(attempt.ref, attempt.assignment.token))
         if attempt.dispatch.lease_s < self._shortest_s:

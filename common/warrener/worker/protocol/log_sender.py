@@ -25,7 +25,7 @@ from typing import Literal
 from warrener.core.backoff import Backoff
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
-from warrener.fs.threads import bind_to_loop
+from warrener.fs.threads import LoopCallback
 from warrener.messages.base import split_into_batches
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogBatch, LogChunk
 from warrener.worker.instance_context import WorkerInstanceContext
@@ -129,7 +129,8 @@ class LogSender:
 
     def attach(self, attempt: ActiveAttempt) -> None:
         """Start collecting an attempt's log, by setting the `log` function through which its executor writes output."""
-        attempt.assignment.log = bind_to_loop(partial(self._append, attempt))
+        attempt.assignment.log = log = LoopCallback(partial(self._append, attempt))
+        attempt.flush_log = log.flush
 
     def finish(self, attempt: ActiveAttempt) -> Sequence[LogChunk]:
         """Stop collecting an attempt's log, and return its unsent chunks. Usually there are none.

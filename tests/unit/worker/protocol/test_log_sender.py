@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -44,14 +45,17 @@ async def test_text_of_a_thread_is_added_on_the_event_loop() -> None:
     assert [chunk.text for chunk in sender.finish(work)] == ["from the thread"]
 
 
-async def test_text_of_a_thread_arrives_before_its_caller_continues() -> None:
+async def test_text_of_a_thread_keeps_its_place_without_a_pass_of_the_loop() -> None:
     sender = LogSender(UNUSED)
     work = attach_attempt(sender)
 
-    await asyncio.to_thread(work.assignment.log, "stdout", "first ")
-    work.assignment.log("stdout", "second")
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(work.assignment.log, "stdout", "first ").result()
+        work.assignment.log("stdout", "second ")
+        thread.submit(work.assignment.log, "stdout", "third").result()
+    work.flush_log()
 
-    assert [chunk.text for chunk in sender.finish(work)] == ["first second"]
+    assert [chunk.text for chunk in sender.finish(work)] == ["first second third"]
 
 
 async def test_text_of_a_thread_that_has_outlived_its_attempt_is_not_kept() -> None:
