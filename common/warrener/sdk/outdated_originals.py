@@ -25,7 +25,7 @@ from warrener.sdk.user_modules import is_user_module
 _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 _LOADS = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL", "LOAD_NAME")
-_CONSTANTS = ("LOAD_CONST", "LOAD_SMALL_INT")
+_CONSTANTS = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 _IGNORED = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "LOAD_FAST_AND_CLEAR", "TO_BOOL")
 _BLIND_METHODS = frozenset({"append", "extend", "insert", "keys", "clear", "update"})
 """The methods of a collection that do not look at what it has."""
@@ -181,7 +181,8 @@ class OutdatedOriginals:
             arrays = (one for one in self._outdated.values() if _is_array(one.value))
             return next((one.change for one in arrays if overlaps(one.value, value)), "")
         if type(value) is GeneratorType:  # Only the source of a generator expression is out of the trace's sight.
-            return self._find_viewed(value.gi_frame and value.gi_frame.f_locals.get(".0"))
+            source = value.gi_frame and value.gi_frame.f_locals.get(".0")  # A list itself, or else its iterator.
+            return self._outdated[id(source)].change if id(source) in self._outdated else self._find_viewed(source)
         if type(value).__module__ != "builtins" or not isinstance(value, _VIEWS):
             return ""
         for viewed in gc.get_referents(value):

@@ -128,6 +128,7 @@ def run_function(body: str) -> str:
     "a = np.ones((2, 2))\nfor n in range(2): clean(a[:, n], 'x *= 2')",
     "a = np.ones(4)\nclean(a + 1, 'x *= 2')\na.sum()",
     "left = iter(lists)\nclean(next(left))\nclean(next(left))", "rows = clean(rows)\nstr(locals())",
+    "clean(lists[0])\nsum(lists[-1])",
 ])  # fmt: skip
 def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     assert run_function(body) == ""
