@@ -2,9 +2,9 @@
 #   docker build -f services/Dockerfile -t warrener .
 #
 # BuildKit is not required. Python packages are checked against hashes. To pin the base image too, pass its digest:
-#   --build-arg BASE=python:3.11-slim-bookworm@sha256:…
+#   --build-arg BASE=python:3.15-slim-bookworm@sha256:…
 # Files get a fixed timestamp and bytecode contains none, so two builds from the same base have the same content.
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.15-slim-bookworm
 ARG POSTGRES=postgres:17.10
 
 FROM ${BASE} AS build

@@ -83,7 +83,7 @@ PARTS = {
         "The workflow language and Snakemake",
         "unit/workflows unit/snakemake e2e/workflows",
     ),
-    "django": Part("The backend for Django's Tasks API, on the newest Python", "e2e/django"),
+    "django": Part("The backend for Django's Tasks API", "e2e/django"),
     "faults": Part("Crashes, failover and short chaos campaigns", "e2e/faults"),
     "installations": Part("Whole installations with several services and users", "e2e/installations", ("sandbox",)),
     "docs": Part(
@@ -98,8 +98,8 @@ PARTS = {
         ("conda-python",),
     ),
     # `scripts/test` has the steps of these parts, which repeat tests of the others.
-    "python-versions": Part("The part `python` on the oldest and the newest Python, which takes twice as long", ""),
-    "portability": Part("The types on macOS, and the fast unit tests on the newest Python", ""),
+    "python-versions": Part("The part `python` again, on the oldest Python that a cluster may have", ""),
+    "portability": Part("The types on macOS, and the fast unit tests on the oldest Python", ""),
 }
 
 _PART_BY_PATH = {PurePosixPath(path): name for name, part in PARTS.items() for path in part.paths.split()}

@@ -23,7 +23,7 @@ import pytest
 
 from tests.parts import PARTS, find_part
 from tests.support.sampling import SAMPLE_DIVISOR, sample
-from tests.support.servers import kubernetes
+from tests.support.servers import collector, kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.oidc import GLEWLWYD, VAULT
 from tests.support.servers.postgresql import POSTGRESQL_18
@@ -88,8 +88,12 @@ def _unless_snakemake() -> str:
     return "" if is_installed else "Snakemake is not installed. Run `scripts/setup snakemake`."
 
 
+def _unless_collector() -> str:
+    return "" if collector.PROGRAM.exists() else "No collector of traces is installed. Run `scripts/setup collector`."
+
+
 def _unless_django() -> str:
-    return "" if find_spec("django") else "Django needs Python 3.12 or newer. Run `scripts/test --part django`."
+    return "" if find_spec("django") else "Django needs Python 3.12 or newer. Run `scripts/setup test`."
 
 
 def _unless_root() -> str:
@@ -201,6 +205,14 @@ REQUIREMENTS = {
     ),
     "r": Requirement("needs R", Tier.ALL, skip_reason=_unless_installed("R", "Rscript", "r"), setup=("r",)),
     "snakemake": Requirement("needs Snakemake", Tier.STANDARD, skip_reason=_unless_snakemake, setup=("snakemake",)),
+    "collector": Requirement(
+        "needs an OpenTelemetry collector",
+        Tier.STANDARD,
+        ("collector",),
+        ("rotel-agent",),
+        _unless_collector,
+        setup=("collector",),
+    ),
     "django": Requirement("needs Django, and so Python 3.12 or newer", Tier.ALL, skip_reason=_unless_django),
     "browser": Requirement(
         "needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing, setup=("browser",)

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     # scripts/setup installs the servers from the packages of Debian 12.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # --init reaps orphaned processes. --privileged allows the tests to create mount and network namespaces.
       options: --init --privileged
     timeout-minutes: 45
@@ -48,7 +48,7 @@ jobs:
     needs: list-parts
     runs-on: ubuntu-24.04
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged
     timeout-minutes: 45
     strategy:
@@ -76,6 +76,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - run: scripts/test
       - run: scripts/demo

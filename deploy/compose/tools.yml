@@ -16,7 +16,7 @@ services:
       context: .
       dockerfile: services/Dockerfile
       args:
-        BASE: ${STACK_BASE:-python:3.11-slim-bookworm}
+        BASE: ${STACK_BASE:-python:3.15-slim-bookworm}
     restart: "no"
     user: "0:0" # New volumes belong to root.
     entrypoint: [tini, "--", python, /opt/warrener/tools/init_secrets.py]

@@ -20,8 +20,6 @@ from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_g
 from warrener_plugins.mincost import strategy
 from warrener_plugins.mincost.strategy import MinCostPlacementStrategy, improve_placement
 
-needs_solver = pytest.mark.skipif(not strategy.has_solver(), reason="OR-Tools has no wheel for this version of Python")
-
 
 class TestGreedy(PlacementStrategyTestSuite):
     name = "greedy"
@@ -49,7 +47,6 @@ def compute_min_cost_ms(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_mixed", [False, True])
-@needs_solver
 def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:
     methods = set()
     for seed in (363, *sample(range(3_000), 300)):
@@ -63,7 +60,6 @@ def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:
     assert methods == {"greedy", "flow", *["search"] * is_mixed}
 
 
-@needs_solver
 def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch) -> None:
     groups, nodes = generate_problem(1, is_mixed=False, size=20)
     first = place_greedily(groups, PlacementCostTable(nodes))
@@ -72,7 +68,6 @@ def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch
     assert improve_placement(groups, PlacementCostTable(nodes), first) is first
 
 
-@needs_solver
 def test_greedy_placement_is_kept_if_network_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
     groups, nodes = generate_problem(1, is_mixed=False, size=20)
     first = place_greedily(groups, PlacementCostTable(nodes))

@@ -13,6 +13,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from multiprocessing import get_context
 
 import structlog
 
@@ -54,7 +55,7 @@ def main() -> int:
     violations: Counter[str] = Counter()
     counts: Counter[str] = Counter()
     cpu_s = 0.0
-    with ProcessPoolExecutor(options.processes) as pool:
+    with ProcessPoolExecutor(options.processes, get_context("fork")) as pool:
         for outcome in pool.map(run, seeds, chunksize=10) if options.processes > 1 else map(run, seeds):
             counts += outcome.counts
             cpu_s += outcome.cpu_s

@@ -8,6 +8,7 @@ import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
+from multiprocessing import get_context
 
 from tests.simulation.mutations import MUTATIONS, apply_mutation
 from tests.simulation.simulator import SimulationResult, Simulator
@@ -23,7 +24,7 @@ def main() -> int:
     steps = 0
     size = max(1, min(10, len(seeds) // options.processes))
     parts = [(seeds[start : start + size], options.mutation) for start in range(0, len(seeds), size)]
-    with ProcessPoolExecutor(options.processes) as pool:
+    with ProcessPoolExecutor(options.processes, get_context("fork")) as pool:
         for done, result in enumerate(chain.from_iterable(pool.map(_simulate, parts)), 1):
             steps += result.steps
             if done % 200 == 0:

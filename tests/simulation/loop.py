@@ -65,9 +65,9 @@ class SimFuture(asyncio.Future):  # type: ignore[type-arg]
 class SimTask(asyncio.Task):  # type: ignore[type-arg]
     """A task with a deterministic hash, so that the iteration order of sets does not depend on memory addresses."""
 
-    def __init__(self, coro: Any, *, loop: SimLoop, context: Context | None = None) -> None:
+    def __init__(self, coro: Any, *, loop: SimLoop, **options: Any) -> None:
         self._serial = next(loop.serials)
-        super().__init__(coro, loop=loop, context=context)
+        super().__init__(coro, loop=loop, **options)
 
     def __hash__(self) -> int:
         return self._serial
@@ -155,8 +155,8 @@ class SimLoop(InlineExecutorLoop):
                 _close(task.get_coro())
         self._every_task.clear()
 
-    def _new_task(self, loop: Any, coro: Any, context: Context | None = None) -> SimTask:
-        task = SimTask(coro, loop=loop, context=context)
+    def _new_task(self, loop: Any, coro: Any, **options: Any) -> SimTask:
+        task = SimTask(coro, loop=loop, **options)
         # Keep a reference, so that a dead process's coroutines are not finalized during the simulation.
         self._every_task.append(task)
         return task

@@ -213,7 +213,7 @@ def parse_entry(fields: Sequence[object]) -> Entry:
     entry = Entry(*fields[:-1] if len(fields) == len(Entry._fields) else fields)  # type: ignore[arg-type]
     if (
         tuple(map(type, entry)) != (str, str, int, int, int, str, str, str, str, int, bool, str, str)
-        or entry.kind not in ("file", "directory", "link", "removed")
+        or str(entry.kind) not in ("file", "directory", "link", "removed")
         or not (0 <= entry.mode <= _MAX_MODE and 0 <= entry.size_bytes < 2**63 and abs(entry.mtime_ns) < 2**63)
         or (entry.kind == "file" and not KEY_PATTERN.fullmatch(entry.key))
     ):

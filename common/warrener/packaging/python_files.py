@@ -98,7 +98,8 @@ def import_file(path: Path) -> ModuleType:
     sys.path[:] = [str(root), *(entry for entry in sys.path if entry != str(root))]
     python = _add_project_packages(file.parent)
     importlib.invalidate_caches()
-    spec = importlib.util.spec_from_file_location(name, file, loader=_UncachedLoader(name, str(file)))
+    loader: Any = _UncachedLoader(name, str(file))  # The stubs demand `load_module`, which Python no longer has.
+    spec = importlib.util.spec_from_file_location(name, file, loader=loader)
     assert spec is not None
     assert spec.loader is not None
     command_line = sys.argv

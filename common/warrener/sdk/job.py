@@ -173,7 +173,7 @@ class _Assignments(MutableMapping[str, Any]):
     """The namespace of a module, which passes what its top level assigns through `ImportValues.substitute`."""
 
     def __init__(self, module: Any, imports: ImportValues) -> None:
-        self._variables = vars(module)
+        self._variables: dict[str, Any] = vars(module)
         self._prefix = f"{module.__name__}:"
         self._imports = imports
 

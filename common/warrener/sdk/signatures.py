@@ -15,27 +15,27 @@ if TYPE_CHECKING:
 
 def read_annotations(owner: Any) -> dict[str, Any]:
     """Return the annotations of a function or a class. One with an undefined name is a text, as if it were quoted."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
+    try:
+        return dict(getattr(owner, "__annotations__", {}))
+    except Exception:  # An annotation is any expression.
+        if sys.version_info < (3, 14):
+            raise
+    from annotationlib import Format, get_annotations
 
-        try:
-            return dict(getattr(owner, "__annotations__", {}))
-        except Exception:  # noqa: BLE001 - an annotation is any expression
-            texts = get_annotations(owner, format=Format.STRING)
-        values = get_annotations(owner, format=Format.FORWARDREF)
-        return {name: texts[name] if _has_forward_reference(value) else value for name, value in values.items()}
-    return dict(getattr(owner, "__annotations__", {}))
+    texts = get_annotations(owner, format=Format.STRING)
+    values = get_annotations(owner, format=Format.FORWARDREF)
+    return {name: texts[name] if _has_forward_reference(value) else value for name, value in values.items()}
 
 
 def read_signature(function: Callable[..., Any]) -> Signature:
     """Return the signature of a function. Use `read_annotations` for its types."""
     import inspect
 
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
+    if sys.version_info < (3, 14):
+        return inspect.signature(function)
+    from annotationlib import Format
 
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def bind_arguments(

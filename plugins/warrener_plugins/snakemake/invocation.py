@@ -61,7 +61,7 @@ class Invocation:
         self._directory = directory
         self._logger = logger
         self._lease_s = lease_s
-        self._options = options | {"slots": slots and min(slots, _MAX_SLOTS)}
+        self._options: dict[str, Any] = options | {"slots": slots and min(slots, _MAX_SLOTS)}
         self._state_dir = directory / ".snakemake/warrener"
         self._locks = FollowerLocks(self._state_dir / "locks", "snakemake", is_own_state=False)
         self._key = f"snakemake-{secrets.token_hex(8)}"

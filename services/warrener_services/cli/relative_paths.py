@@ -46,7 +46,7 @@ _FILE_NAME = re.compile(
     r"(?:^|['\"]|:///)[\w.*-][\w./*-]*\.(?:csv|tsv|txt|jsonl?|ya?ml|toml|ini|cfg|parquet|arrow|xlsx?|db|sqlite3?|duckdb"
     r"|sql|pkl|np[yz]|pt|h5|nc|png|jpe?g|svg|pdf|html|md|log|gz|zip|tar|fa|fasta|fastq|bam|vcf|bed)(?:$|['\"])"
 )
-_UNKNOWN = ast.expr()
+_UNKNOWN = ast.Constant(None)
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -133,4 +134,5 @@ async def test_sqlite_file_shrinks_after_purge(tmp_path: Path) -> None:
         await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW, 500))
     await store.close()  # Closing the store merges the write-ahead log into the database file.
     assert path.stat().st_size < 2_000_000
-    assert sqlite3.connect(path).execute("PRAGMA freelist_count").fetchone() == (0,)
+    with closing(sqlite3.connect(path)) as connection:
+        assert connection.execute("PRAGMA freelist_count").fetchone() == (0,)

@@ -33,7 +33,7 @@ from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[3]
 DATA = Path(os.environ.get("STACK_DOCKER_DATA", "/var/lib/docker"))
-IMAGES = ("rabbitmq:4.3-management", "postgres:17.10", os.environ.get("STACK_BASE", "python:3.11-slim-bookworm"))
+IMAGES = ("rabbitmq:4.3-management", "postgres:17.10", os.environ.get("STACK_BASE", "python:3.15-slim-bookworm"))
 
 
 @pytest.fixture

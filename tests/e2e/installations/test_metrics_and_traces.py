@@ -58,6 +58,7 @@ async def run_up(directory: Path, port: int, **variables: str) -> AsyncIterator[
 
 
 @pytest.mark.slow
+@pytest.mark.collector
 async def test_up_exports_every_service_once_and_traces_a_rerun_after_a_restart(tmp_path: Path) -> None:
     port = find_free_port()
     async with run_server(TraceCollector(tmp_path)) as collector:

@@ -37,7 +37,7 @@ def environments(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.sampled
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_script_prints_help_in_fresh_clone(script: str, environments: Path, tmp_path: Path) -> None:
-    for name in ("benchmarks", "docs", "tests"):
+    for name in (".python-version", "benchmarks", "docs", "tests"):
         (tmp_path / name).symlink_to(ROOT / name)
     shutil.copytree(ROOT / "scripts", tmp_path / "scripts")
     if script != "setup":  # The real script would download the same packages.

@@ -164,7 +164,8 @@ async def test_damaged_database_can_be_restored_but_not_backed_up(tmp_path: Path
     assert not (tmp_path / "other").exists()
     await restore_backup(settings, backup)
     assert (await read_database(settings))[0] == ["one"]
-    assert sqlite3.connect(path).execute("PRAGMA integrity_check").fetchone() == ("ok",)
+    with closing(sqlite3.connect(path)) as connection:
+        assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
 
 
 CONTENT = Random(2).randbytes(3_000_000)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import time
@@ -231,7 +232,7 @@ async def test_functions_run_under_slurm(slurm: SlurmServer, tmp_path: Path, pro
 async def test_exception_ends_the_log_with_the_users_frames(worker: JobExecutorHarness) -> None:
     error = await worker.expect_failure(make_call(worker, "fail", {"day": {"$type": "data", "value": "2026-01-02"}}))
     assert (error.cause, str(error)) == (FailureCause.ERROR, "ValueError: bad row")
-    assert worker.output == {
+    assert {stream: re.sub(r"(?m)^ *[~^]+\n", "", text) for stream, text in worker.output.items()} == {
         "stdout": "before 2026\n",
         "stderr": "INFO etl: working\nTraceback (most recent call last):\n"
         '  File "etl.py", line 16, in fail\n    helper.check()\n'
@@ -272,7 +273,10 @@ async def test_function_needs_only_the_standard_library(worker: JobExecutorHarne
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env := str(tmp_path / "env")], check=True)
     (tmp_path / "env/.complete").touch()
     found = await call(worker, "list_modules", environment={"path": env, "digest": "d"})
-    assert (found[0], {*found[1]} - {"sitecustomize", "cloudpickle"}) == (env, {"__main__", "etl", "warrener"})
+    assert (found[0], {*found[1]} - {"sitecustomize", "_missing_stdlib_info", "cloudpickle"}) == (
+        env,
+        {"__main__", "etl", "warrener"},
+    )
 
 
 @pytest.mark.slow

@@ -16,6 +16,8 @@ import traceback
 from contextlib import suppress
 from importlib import import_module
 from importlib.metadata import entry_points
+from pathlib import Path
+from tempfile import mkstemp
 from typing import Any, NoReturn
 
 
@@ -48,7 +50,8 @@ def _run_command(request: dict[str, Any], modules_fd: int) -> NoReturn:
 
 def _serve() -> None:
     for line in sys.stdin:
-        modules_fd = os.memfd_create("modules")
+        modules_fd, path = mkstemp()
+        Path(path).unlink()
         gc.freeze()
         if (pid := os.fork()) == 0:
             _run_command(json.loads(line), modules_fd)

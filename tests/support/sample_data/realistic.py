@@ -88,7 +88,7 @@ class _Builder:
         }
         programs = {"gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}}}
         await client.apply({"targets": {"hpc": cluster}, "programs": programs})
-        first_version = read_workflow("daily-sales") | {"version": "1.7"}
+        first_version: dict[str, Any] = read_workflow("daily-sales") | {"version": "1.7"}
         first_version["schedule"]["cron"] = "0 3 * * *"
         await client.deploy(first_version, owner="grace", by="grace")
         for name, owner in _DEPLOYMENTS.items():

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from importlib.metadata import distribution
-from importlib.util import find_spec
 from pathlib import Path
 
-from tests.support.servers.process import HOST, ManagedProcess, MissingProgramError, find_free_port, is_listening
+from tests.support.servers.process import HOST, ManagedProcess, find_free_port, is_listening
 
+PROGRAM = Path(__file__).parents[3] / ".warrener/collector/rotel/rotel-agent"
 _FIELD = re.compile(r"^ *([A-Z][\w ]*?) *: (.*)$", re.MULTILINE)
 _ATTRIBUTE = re.compile(r"-> ([\w.]+): \w+\((.*)\)$", re.MULTILINE)
 
@@ -37,10 +36,8 @@ class TraceCollector:
         self._process: ManagedProcess | None = None
 
     def start(self) -> None:
-        if find_spec("rotel") is None:
-            raise MissingProgramError("rotel has no wheel for this version of Python")
         command = [
-            distribution("rotel").locate_file("rotel/rotel-agent"), "start",
+            PROGRAM, "start",
             "--otlp-http-endpoint", f"{HOST}:{self._port}", "--otlp-grpc-endpoint", f"{HOST}:{find_free_port()}",
             "--exporter", "blackhole", "--debug-log", "traces", "--debug-log-verbosity", "detailed",
         ]  # fmt: skip

@@ -29,7 +29,6 @@ def test_every_imported_package_is_declared() -> None:
     imported = {module.partition(".")[0] for module in graph.modules}
     third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - {"annotationlib"}  # From Python 3.14.
     providers = packages_distributions()
-    # OR-Tools is not installed on every version of Python.
     undeclared = {name for name in third_party if declared.isdisjoint(map(get_name, providers.get(name, [name])))}
     assert "fastapi" in third_party
     assert undeclared == set()

@@ -213,7 +213,7 @@ def test_json_is_parsed_as_json(value):
 
 
 @pytest.mark.parametrize(("text", "expected"), [
-    ('{"a": 1,\n}', "w.json:2: invalid JSON"), ('{"a": 1, "a": 2}', "duplicate key 'a'"),
+    ('{"a": 1,\n"b": 2,}', "w.json:2: invalid JSON"), ('{"a": 1, "a": 2}', "duplicate key 'a'"),
     ("[" * 70 + "]" * 70, "nested more than 64"), ("[" * 100_000, "nested more than 64"),
     ('{"workflow": "w", "description": "\\ud83c\\udf89",\n"tasks": {"a": {"shel": "x"}}}', "w.json:2: tasks.a"),
 ])  # fmt: skip

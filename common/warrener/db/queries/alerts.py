@@ -7,10 +7,10 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Row, bindparam, false, func, insert, select, tuple_, update
+from sqlalchemy import bindparam, false, func, insert, select, tuple_, update
 
 from warrener.core.errors import FencedError
-from warrener.db.queries.base import BaseQueries, build_upsert
+from warrener.db.queries.base import AnyRow, BaseQueries, build_upsert
 from warrener.db.rows.alerts import (
     AlertFilter,
     AlertRow,
@@ -170,7 +170,7 @@ class AlertQueries(BaseQueries):
             )
 
 
-def _to_alert_row(row: Row[Any]) -> AlertRow:
+def _to_alert_row(row: AnyRow) -> AlertRow:
     fields = {name: getattr(row, name) for name in _ALERT_FIELDS}
     if fields["severity"] not in _SEVERITIES:
         fields["severity"] = None  # The severity is missing or from a newer version, so use the kind's default.

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache, lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from sqlalchemy import (
     BigInteger,
@@ -24,6 +24,7 @@ from sqlalchemy import (
     FromClause,
     Insert,
     Integer,
+    Row,
     Select,
     Table,
     Text,
@@ -45,6 +46,8 @@ from warrener.core.json_utils import dump_json
 from warrener.db.tables import TimestampColumnType, get_field_names, installation, to_microseconds
 
 R = TypeVar("R")
+AnySelect: TypeAlias = "Select[*tuple[Any, ...]]"
+AnyRow: TypeAlias = "Row[*tuple[Any, ...]]"
 Parameters = Mapping[str, Any] | None
 
 LIMIT_PARAMETER = bindparam("limit", type_=Integer())
@@ -70,7 +73,7 @@ class BaseQueries:
         """Return whether the objects of a project may be shown to the user for whom this transaction runs."""
         return self.visible_projects is None or project in self.visible_projects
 
-    def _filter_visible(self, query: Select[Any], project: ColumnElement[str]) -> Select[Any]:
+    def _filter_visible(self, query: AnySelect, project: ColumnElement[str]) -> AnySelect:
         """Limit a query to the rows whose `project` is visible."""
         if self.visible_projects is None:
             return query
@@ -85,7 +88,7 @@ class BaseQueries:
         """Return the rows of a query whose columns are the fields of `row_type`, in the same order."""
         return [row_type(*row) for row in self._connection.execute(query, parameters)]
 
-    def _fetch_first(self, row_type: Callable[..., R], query: Select[Any]) -> R | None:
+    def _fetch_first(self, row_type: Callable[..., R], query: AnySelect) -> R | None:
         """Return the first row of a query as `_fetch_all` would, or `None` if it has no rows."""
         row = self._connection.execute(query.limit(1)).first()
         return None if row is None else row_type(*row)
@@ -94,7 +97,7 @@ class BaseQueries:
         """Return the result of a query with two columns, as a mapping from the first column to the second."""
         return {row[0]: row[1] for row in self._connection.execute(query, parameters)}
 
-    def _count(self, query: Select[Any], parameters: Parameters = None) -> int:
+    def _count(self, query: AnySelect, parameters: Parameters = None) -> int:
         """Return the number of rows that a query returns."""
         return self._connection.execute(select(func.count()).select_from(query.subquery()), parameters).scalar_one()
 
@@ -127,7 +130,7 @@ class BaseQueries:
 _LOCK_INSTALLATION = select(installation.c.id).with_for_update()
 
 
-def select_fields(table: Table, row_type: type) -> Select[Any]:
+def select_fields(table: Table, row_type: type) -> AnySelect:
     """Return a query for those columns of a table that are the fields of a row class."""
     return select(*table.c[get_field_names(row_type)])
 
@@ -165,7 +168,7 @@ def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -
 
 
 @lru_cache
-def build_select_queued(query: Select[Any], table: Table, shards: tuple[int, ...]) -> Select[Any]:
+def build_select_queued(query: AnySelect, table: Table, shards: tuple[int, ...]) -> AnySelect:
     """Restrict a query on a work queue table to the oldest `:limit` rows of these shards.
 
     The queue tables are `run_commands`, `wakeups` and `schedule_refreshes`. Each has an increasing `id` and a `shard`.

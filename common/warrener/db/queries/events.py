@@ -17,7 +17,6 @@ from sqlalchemy import (
     ColumnElement,
     Connection,
     Executable,
-    Select,
     Table,
     Text,
     bindparam,
@@ -35,6 +34,7 @@ from warrener.core.run_states import RunState
 from warrener.core.timezones import MIN_DATETIME
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    AnySelect,
     BaseQueries,
     R,
     SqlRowListParameter,
@@ -142,7 +142,7 @@ class KeyedTableAccessor(BaseQueries, Generic[R]):
     def delete_where(self, **equal: Any) -> None:
         self._connection.execute(delete(self._table).where(*_build_equalities(self._table, equal)), equal)
 
-    def read(self, query: Select[Any], bound: dict[str, Any]) -> list[R]:
+    def read(self, query: AnySelect, bound: dict[str, Any]) -> list[R]:
         return [*map(self._table.info["row"]._make, self._connection.execute(query, bound).all())]
 
     def _to_key_tuples(self, keys: Iterable[Any]) -> list[Any]:
@@ -165,13 +165,13 @@ def _build_equalities(table: Table, names: Iterable[str]) -> list[ColumnElement[
 @lru_cache
 def _build_select_in(
     table: Table, dialect: str, columns: _ColumnNames, equal: _ColumnNames
-) -> tuple[Select[Any], SqlRowListParameter]:
+) -> tuple[AnySelect, SqlRowListParameter]:
     condition, bound = build_in_condition(table, dialect, columns)
     return select(table).where(condition, *_build_equalities(table, equal)), bound
 
 
 @lru_cache
-def _build_select_lineage_links(dialect: str, *, is_upstream: bool) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_lineage_links(dialect: str, *, is_upstream: bool) -> tuple[AnySelect, SqlRowListParameter]:
     derives_from_read = (versions.c.root == reads.c.run) & (versions.c.offset > reads.c.since)
     if is_upstream:
         known = versions
@@ -192,7 +192,7 @@ def _build_delete(table: Table, dialect: str) -> tuple[Executable, SqlRowListPar
 
 
 @lru_cache
-def _build_find(table: Table, equal: _ColumnNames, *, is_bounded: bool, backwards: bool) -> Select[Any]:
+def _build_find(table: Table, equal: _ColumnNames, *, is_bounded: bool, backwards: bool) -> AnySelect:
     keys = [*table.primary_key]
     query = select(table).where(*_build_equalities(table, equal)).limit(LIMIT_PARAMETER)
     if is_bounded:
@@ -201,7 +201,7 @@ def _build_find(table: Table, equal: _ColumnNames, *, is_bounded: bool, backward
 
 
 @lru_cache
-def _build_select_due(table: Table, equal: _ColumnNames) -> Select[Any]:
+def _build_select_due(table: Table, equal: _ColumnNames) -> AnySelect:
     query = select(table).where(table.c.due_at <= bindparam("until"), *_build_equalities(table, equal))
     return query.order_by(table.c.due_at).limit(LIMIT_PARAMETER)
 
@@ -454,13 +454,13 @@ class EventQueries(BaseQueries):
 
 
 @lru_cache
-def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
+def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> AnySelect:
     conditions = table.c[0] > bindparam("after"), *_build_equalities(table, equal)
     return select(func.length(table.c.body)).where(*conditions).order_by(table.c[0]).limit(LIMIT_PARAMETER)
 
 
 @lru_cache
-def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_latest(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"topic": Text(), "partition": Text()})
     inner = versions.alias()
     last = select(inner.c.offset).where(inner.c.topic == bound.table.c.topic)
@@ -471,13 +471,13 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter
 
 
 @lru_cache
-def _build_select_work_entries(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_work_entries(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     query, bound = _build_select_in(results, dialect, ("work_key",), ())
     return query.limit(LIMIT_PARAMETER), bound
 
 
 @lru_cache
-def _build_select_traced(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_traced(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"trace_id": Text()})
     inner = results.alias()
     last = select(inner.c.key).where(inner.c.trace_id == bound.table.c.trace_id)

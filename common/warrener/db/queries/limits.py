@@ -6,11 +6,10 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from functools import cache
-from typing import Any
 
-from sqlalchemy import ColumnElement, Insert, Row, TextClause, bindparam, delete, func, insert, select, text
+from sqlalchemy import ColumnElement, Insert, TextClause, bindparam, delete, func, insert, select, text
 
-from warrener.db.queries.base import BaseQueries, SqlRowListParameter
+from warrener.db.queries.base import AnyRow, BaseQueries, SqlRowListParameter
 from warrener.db.rows.limits import (
     FairShareUsageRow,
     LimitedTaskCount,
@@ -175,5 +174,5 @@ def _build_allocation_insert(dialect: str) -> tuple[Insert, SqlRowListParameter]
     return insert(limit_allocations).from_select(columns, select(*new.table.c)), new
 
 
-def _to_start_rate(row: Row[Any]) -> StartRateLimit | None:
+def _to_start_rate(row: AnyRow) -> StartRateLimit | None:
     return StartRateLimit(row.starts, row.per_s, row.burst) if row.starts and row.per_s and row.burst else None

@@ -41,6 +41,7 @@ from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunStat
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    AnySelect,
     BaseQueries,
     SqlRowListParameter,
     build_shard_condition,
@@ -114,7 +115,7 @@ _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
 _HAS_FAILED_STATE = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 _IS_HANDLED = and_(_HAS_FAILED_STATE, tasks.c.excused.is_(True), tasks.c.policy.contains('"is_dynamic":true'))
 _REPEATED_RUN_FIELDS = ("workflow", "logical_time", "project", "params", "finished_at")
-_SELECT_LATER_SUCCESS = (
+_SELECT_LATER_SUCCESS: Select[RunId] = (
     select(runs.c.id)
     .where(*(runs.c[name] == bindparam(name) for name in _REPEATED_RUN_FIELDS[:-1]))
     .where(runs.c.state == RunState.SUCCEEDED, runs.c.finished_at > bindparam("finished_at"))
@@ -223,7 +224,7 @@ class MonitoringQueries(BaseQueries):
 
     def _build_select_slice(
         self, since: datetime | None, until: datetime | None, before: RunEndPosition | None, size: int
-    ) -> Select[Any]:
+    ) -> AnySelect:
         """Return a query for the finished runs of all shards in the next time slice, which has about `size` runs."""
         share = max(_MIN_SHARD_SHARE, size // max(1, len(self._shards)))
         last_of_share = build_select_finished(since, until, before).with_only_columns(runs.c.finished_at)
@@ -236,7 +237,7 @@ class MonitoringQueries(BaseQueries):
     def _shards(self) -> tuple[int, ...]:
         return to_shard_tuple(self._connection.scalars(select(shards.c.shard)).all())
 
-    def _list_positions(self, query: Select[Any], as_of: datetime | None = None) -> list[RunEndPosition]:
+    def _list_positions(self, query: AnySelect, as_of: datetime | None = None) -> list[RunEndPosition]:
         """Return the positions for a query of times and IDs. With `as_of`, they are those of unfinished runs."""
         rows = self._connection.execute(self._filter_visible(query, runs.c.project)).all()
         return [RunEndPosition(as_of is not None, at, run, as_of or NO_RUN_END) for at, run in rows]
@@ -394,7 +395,7 @@ class MonitoringQueries(BaseQueries):
         return {state: max(0, number - continued.get(state, 0)) for state, number in counts.items()}
 
     @cached_property
-    def _count_finished_query(self) -> Select[Any]:
+    def _count_finished_query(self) -> AnySelect:
         return _build_count_finished(self._filter_visible(_SELECT_ENDED, runs.c.project), self._shards)
 
     def count_unfinished_by_workflow(self) -> Counter[str]:
@@ -632,7 +633,7 @@ def _build_select_progress(dialect: str) -> tuple[Executable, SqlRowListParamete
 
 
 @lru_cache
-def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_first_failures(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     """Return a query for each bound run, with the numbers of its first failed task and its first failed map item."""
     bound = build_text_parameter(dialect)
     parent = tasks.alias("map_task")
@@ -648,7 +649,7 @@ def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListP
 
 
 @lru_cache
-def _build_select_failed_tasks(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_failed_tasks(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     """Return a query for the bound tasks."""
     bound = build_task_refs_parameter(dialect)
     query = select(*tasks.c["run", "n", "name", "state", "cause", "finished_at", "message"])
@@ -656,7 +657,7 @@ def _build_select_failed_tasks(dialect: str) -> tuple[Select[Any], SqlRowListPar
 
 
 @lru_cache
-def _build_count_finished(ended: Select[Any], all_shards: tuple[int, ...]) -> Select[Any]:
+def _build_count_finished(ended: AnySelect, all_shards: tuple[int, ...]) -> AnySelect:
     """Return a query for the numbers of all, failed and cancelled runs among those that `ended` selects."""
     conditions = build_shard_condition(runs.c.shard, all_shards), IS_FAILED, IS_CANCELLED
     parts = (ended.where(condition).limit(LIMIT_PARAMETER).subquery() for condition in conditions)
@@ -687,17 +688,17 @@ def _take_within_budget(candidates: Sequence[RunCandidate]) -> list[RunId]:
     return ids
 
 
-def _select_slice(moment: ColumnElement[datetime], before: RunEndPosition | None) -> Select[Any]:
+def _select_slice(moment: ColumnElement[datetime], before: RunEndPosition | None) -> AnySelect:
     query = select(moment, runs.c.id).order_by(moment.desc(), runs.c.id.desc()).limit(_SLICE_SIZE)
     return query if before is None else query.where(tuple_(moment, runs.c.id) < (before.at, before.run))
 
 
-def build_select_unfinished(before: RunEndPosition | None) -> Select[Any]:
+def build_select_unfinished(before: RunEndPosition | None) -> AnySelect:
     """Return a query for the next unfinished runs, newest first. It uses the index `runs_open`."""
     return _select_slice(runs.c.accepted_at, before).where(runs.c.finished_at.is_(None))
 
 
-def build_select_finished(since: datetime | None, until: datetime | None, before: RunEndPosition | None) -> Select[Any]:
+def build_select_finished(since: datetime | None, until: datetime | None, before: RunEndPosition | None) -> AnySelect:
     """Return a query for the next finished runs, latest first. To use an index, add `IS_FAILED` or the shards."""
     if before is not None and until is not None:  # With two upper bounds, the database may search from the wrong one.
         before, until = (before, None) if before.at < until else (None, until)
@@ -707,7 +708,7 @@ def build_select_finished(since: datetime | None, until: datetime | None, before
     return query if until is None else query.where(runs.c.finished_at < until)
 
 
-def build_select_by_workflow(workflow: str) -> list[Select[Any]]:
+def build_select_by_workflow(workflow: str) -> list[AnySelect]:
     """Return the queries for a workflow's latest runs without and with a logical time. They use `runs_times`."""
     query = select(*runs.c["finished_at", "id", "tasks"]).where(runs.c.workflow == workflow)
     query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(MAX_EXAMINED_RUNS + 1)

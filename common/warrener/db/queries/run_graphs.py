@@ -24,7 +24,6 @@ from sqlalchemy import (
     Double,
     Integer,
     LargeBinary,
-    Select,
     Table,
     Text,
     and_,
@@ -43,7 +42,7 @@ from sqlalchemy import (
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.base import AnySelect, BaseQueries
 from warrener.db.queries.map_tasks import IS_COUNTED, IS_HELPER, VISIBLE_STATE
 from warrener.db.queries.monitoring import shorten_message
 from warrener.db.queries.tasks import IS_LISTED, build_group_index, parse_condition
@@ -276,14 +275,14 @@ def _to_seconds(microseconds: ColumnElement[Any]) -> ColumnElement[float]:
 
 
 @cache
-def _build_select_changed_blocks(block_size: int) -> Select[Any]:
+def _build_select_changed_blocks(block_size: int) -> AnySelect:
     block = tasks.c.n // literal_column(str(block_size), Integer)
     is_changed = tasks.c.run == bindparam("run"), tasks.c.changed > bindparam("since")
     return select(block, func.max(tasks.c.changed)).where(*is_changed).group_by(block)
 
 
 @cache
-def _build_count_by_group(dialect: str) -> Select[Any]:
+def _build_count_by_group(dialect: str) -> AnySelect:
     group = build_group_index(dialect, bindparam("members", type_=LargeBinary), tasks.c.n - bindparam("start"))
     rows = select(
         group.label("group_index"),
@@ -314,12 +313,12 @@ def _build_count_by_group(dialect: str) -> Select[Any]:
 
 
 @cache
-def _build_attempt_times(dialect: str) -> Select[Any]:
+def _build_attempt_times(dialect: str) -> AnySelect:
     """Return a query for the `AttemptColumns` of a range of tasks, with times in microseconds."""
 
     def select_times(
         table: Table, position: ColumnElement[int], state: ColumnElement[str], *times: ColumnElement[Any]
-    ) -> Select[Any]:
+    ) -> AnySelect:
         # A missing time is replaced by the next one, so that its phase takes no time.
         filled = (func.coalesce(*times[index:], literal_column(str(_NOT_YET))) for index in range(len(times)))
         offsets = (_as_number(time) - bindparam("origin", type_=BigInteger) for time in filled)

@@ -51,6 +51,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, DeferredWaitType, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    AnySelect,
     BaseQueries,
     OwnRuns,
     SqlRowListParameter,
@@ -98,11 +99,11 @@ class _CandidateIndex(NamedTuple):
     With `projects`, it stands for one range of the index `runs_project` for each of them.
     """
 
-    ids: Select[Any]
+    ids: AnySelect
     created: ColumnElement[str]
     projects: Collection[str] = ()
 
-    def select_newest(self, limit: int, before: str | None = None) -> Select[Any]:
+    def select_newest(self, limit: int, before: str | None = None) -> AnySelect:
         """Return a query for the IDs of the newest runs that are older than the run `before`."""
         query = self.ids.order_by(self.created.desc()).limit(limit)
         query = query if before is None else query.where(self.created < get_creation_key(before))
@@ -112,7 +113,7 @@ class _CandidateIndex(NamedTuple):
         merged = union_all(*(select(part) for part in ranges)).subquery()
         return select(merged.c.id).order_by(build_creation_key(merged.c.id).desc()).limit(limit)
 
-    def select_entries(self, limit: int) -> Select[Any]:
+    def select_entries(self, limit: int) -> AnySelect:
         """Return a query with a row for each of the newest runs. Unlike their IDs, it needs only the index."""
         return self.select_newest(limit).with_only_columns(literal_column("1"), maintain_column_froms=True)
 
@@ -190,8 +191,8 @@ _HAS_STARTED = select(
     )
     | exists().where(attempts.c.run == bindparam("run"), attempts.c.started_at.is_not(None))
 )
-_SELECT_DEFINITION = select(workflows.c.definition).where(workflows.c.digest == bindparam("digest"))
-_SELECT_PLAN = _SELECT_DEFINITION.with_only_columns(workflows.c.plan)
+_SELECT_DEFINITION: Select[str] = select(workflows.c.definition).where(workflows.c.digest == bindparam("digest"))
+_SELECT_PLAN: Select[str] = _SELECT_DEFINITION.with_only_columns(workflows.c.plan)
 _SHORT_DEFINITION_BYTES = 16 * 1024
 _SHORT_PLAN_BYTES = 64 * 1024
 _LONG_DEFINITION_BYTES = 256 * 1024
@@ -211,7 +212,7 @@ class RunQueries(BaseQueries):
         is_own = own is not None and run.owner == own.owner and run.project in own.projects
         return self.is_visible(run.project) or bool(is_own and run.is_application)
 
-    def _filter_visible_runs(self, query: Select[Any]) -> Select[Any]:
+    def _filter_visible_runs(self, query: AnySelect) -> AnySelect:
         """Limit a query to the runs for which `_is_run_visible` is true."""
         own = self.visible_own_runs
         if own is None:
@@ -621,7 +622,7 @@ def _get_logical_position(run: RunRow) -> tuple[datetime, datetime, RunId]:
     return run.logical_time or run.accepted_at, run.accepted_at, run.id
 
 
-def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
+def _build_select_filtered(criteria: RunFilter) -> AnySelect:
     """Return a query for a page of runs, filtered only by the columns of the `runs` table."""
     query = select(*_COLUMNS).order_by(_CREATED.desc()).limit(criteria.limit)
     if not criteria.with_continued:
@@ -648,7 +649,7 @@ def _get_length(column: ColumnElement[str], dialect: str) -> ColumnElement[int]:
 
 
 @lru_cache
-def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: bool = False) -> Select[Any]:
+def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: bool = False) -> AnySelect:
     """Return a query for accepted runs, with the definitions that are short enough. It runs on every poll."""
     not_excluded = (
         runs.c.owner.not_in(bindparam("owners", expanding=True)),
@@ -685,7 +686,7 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
 
 
 @lru_cache
-def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_completions(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     other_states = [literal_column(f"'{state}'", Text) for state in RunState if state != RunState.SUCCEEDED]
     length = select(func.coalesce(func.sum(func.length(tasks.c.output)), 0))
@@ -700,13 +701,13 @@ def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListPara
 
 
 @lru_cache
-def _build_select_by_ids(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_by_ids(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     return select(*_COLUMNS).join(bound.table, runs.c.id == bound.table.c.text), bound
 
 
 @lru_cache
-def _build_select_by_digests(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_by_digests(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     query = select(workflows.c.digest, workflows.c.definition, workflows.c.plan).where(
         _get_length(workflows.c.definition, dialect) <= _SHORT_DEFINITION_BYTES,
@@ -716,7 +717,7 @@ def _build_select_by_digests(dialect: str) -> tuple[Select[Any], SqlRowListParam
 
 
 @lru_cache
-def _build_select_by_keys(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_by_keys(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {name: Text() for name in RunIdempotencyKey._fields})
     named = and_(*(runs.c[name] == bound.table.c[name] for name in RunIdempotencyKey._fields))
     return select(*_COLUMNS).join(bound.table, named), bound

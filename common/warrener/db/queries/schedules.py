@@ -17,7 +17,6 @@ from sqlalchemy import (
     ColumnElement,
     Executable,
     FromClause,
-    Select,
     Text,
     bindparam,
     delete,
@@ -36,6 +35,7 @@ from warrener.core.run_states import RunState
 from warrener.core.timezones import DAY, SECOND
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    AnySelect,
     BaseQueries,
     SqlRowListParameter,
     build_select_queued,
@@ -394,13 +394,13 @@ def _is_version(name: ColumnElement[str], version: ColumnElement[int]) -> Column
     return (deployed.c.schedule == name) & (deployed.c.version == version)
 
 
-def _select_schedules(source: FromClause) -> Select[Any]:
+def _select_schedules(source: FromClause) -> AnySelect:
     query = select(deployed, *(schedules.c[name] for name in _SCHEDULE_COLUMNS))
     return query.select_from(source.join(deployed, _is_version(schedules.c.name, schedules.c.version)))
 
 
 @lru_cache
-def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
+def _build_select_due(shards: tuple[int, ...]) -> AnySelect:
     conditions = schedules.c.due_at <= bindparam("by"), build_shard_condition(schedules.c.shard, shards)
     return (
         select(schedules.c.name, schedules.c.due_at)
@@ -417,7 +417,7 @@ def _is_not_owned_by(owners: Sequence[str]) -> ColumnElement[bool]:
 
 
 @lru_cache
-def _build_select_by_names(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_by_names(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     return _select_schedules(bound.table.join(schedules, schedules.c.name == bound.table.c.text)), bound
 
@@ -434,7 +434,7 @@ def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
 
 
 @lru_cache
-def _build_select_active_runs(dialect: str, *more_columns: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_active_runs(dialect: str, *more_columns: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == bound.table.c.project) & (runs.c.workflow == bound.table.c.workflow)
     query = select(*runs.c["id", "project", "workflow", "origin_type", "origin_id", *more_columns])

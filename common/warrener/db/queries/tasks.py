@@ -18,8 +18,6 @@ from sqlalchemy import (
     Executable,
     Integer,
     LargeBinary,
-    Row,
-    Select,
     and_,
     bindparam,
     case,
@@ -51,6 +49,8 @@ from warrener.core.task_states import (
 from warrener.db.queries import ready_queues
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
+    AnyRow,
+    AnySelect,
     BaseQueries,
     Parameters,
     SqlRowListParameter,
@@ -312,7 +312,7 @@ class TaskQueries(BaseQueries):
             offset = 0 if rows or not offset else offset - self._count(part)
         return found
 
-    def _build_select_listed(self, run: RunId, criteria: TaskFilter) -> Select[Any]:
+    def _build_select_listed(self, run: RunId, criteria: TaskFilter) -> AnySelect:
         query = select(*_LIST_COLUMNS).where(tasks.c.run == run, IS_LISTED, IS_COUNTED)
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))
@@ -387,7 +387,7 @@ class TaskQueries(BaseQueries):
         Tasks that belong to one of the `full_groups` are omitted. Each combination of groups costs at most one query.
         """
         bound = {"run": run, "after": "", "limit": limit}
-        found = list[Row[Any]]()
+        found: list[AnyRow] = []
         while page := self._connection.execute(_SELECT_HELD, bound).all():
             found += (row for row in page if {*full_groups}.isdisjoint(_parse_names(row[0])))
             bound["after"] = page[0][0]
@@ -716,7 +716,7 @@ def build_group_index(dialect: str, members: ColumnElement[bytes], offset: Colum
     return func.coalesce(func.unicode(func.substr(members, offset + 1, 1)), 0, type_=Integer)
 
 
-def _select_maps(run: RunId) -> Select[Any]:
+def _select_maps(run: RunId) -> AnySelect:
     """Return a query for the numbers and names of a run's map tasks."""
     numbers = select(maps.c.n).where(maps.c.run == run)
     return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
@@ -731,7 +731,7 @@ def _parse_names(text: str) -> Sequence[str]:
 
 
 @lru_cache  # Building the statement takes longer than running it.
-def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
@@ -753,14 +753,14 @@ def _build_count_outside_maps(dialect: str) -> tuple[Executable, SqlRowListParam
 
 
 @lru_cache
-def _build_select_with_logs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_with_logs(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     has_log = exists().where(logs.c.run == bound.table.c.run, logs.c.n == bound.table.c.n)
     return select(bound.table.c.n).where(has_log), bound
 
 
 @lru_cache
-def _build_select_outputs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_outputs(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     items = select(maps.c.size).where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).scalar_subquery()
     query = select(*tasks.c["run", "n", "name", "output"], items).join(bound.table, tasks.c.run == bound.table.c.text)
@@ -787,7 +787,7 @@ def _build_select_active_sample(*, is_small: bool) -> Executable:
 
 
 @lru_cache
-def _build_select_successors(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_successors(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     query = (
         select(needs.c.upstream, needs.c.condition, needs.c.cases, *_COLUMNS)
@@ -799,7 +799,7 @@ def _build_select_successors(dialect: str) -> tuple[Select[Any], SqlRowListParam
 
 
 @lru_cache
-def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
+def _build_select_due(shards: tuple[int, ...]) -> AnySelect:
     now = bindparam("now", type_=tasks.c.due_at.type)
     return (
         _SELECT_SMALL.where(tasks.c.due_at <= now, build_shard_condition(tasks.c.shard, shards))
@@ -809,7 +809,7 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
 
 
 @lru_cache
-def _build_select_next_timer(shards: tuple[int, ...]) -> Select[Any]:
+def _build_select_next_timer(shards: tuple[int, ...]) -> AnySelect:
     due_at = tasks.c.due_at
     is_in_period = due_at > bindparam("after", type_=due_at.type), due_at < bindparam("until", type_=due_at.type)
     has_no_worker = text("state IN ('waiting', 'deferred', 'ready')")

@@ -11,11 +11,11 @@ from typing import Any
 
 import structlog
 from pydantic import TypeAdapter
-from sqlalchemy import ColumnElement, Row, select
+from sqlalchemy import ColumnElement, select
 
 from warrener.core.caches import LatestResultCache
 from warrener.core.pools import get_worker_pool
-from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.base import AnyRow, BaseQueries
 from warrener.db.queries.pools import PoolQueries
 from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import IS_IN_FLIGHT, quarantines, tasks, worker_crashes, workers
@@ -117,7 +117,7 @@ def _encode(row: WorkerRow) -> dict[str, Any]:
     return values | {name: json.dumps(values[name]) for name in _JSON_COLUMNS}
 
 
-def _decode(row: Row[Any]) -> WorkerRow:
+def _decode(row: AnyRow) -> WorkerRow:
     values = row._asdict()
     values["attributes"] = None if row.attributes is None else _parse_attributes(row.attributes)
     if row.gossip_attributes is not None:

@@ -53,7 +53,8 @@ class _Finder:
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
         source = self._sources.get(name)
-        return source and spec_from_file_location(name, source.path, loader=_Loader(name, source))
+        loader: Any = source and _Loader(name, source)  # The stubs demand `load_module`, which Python no longer has.
+        return source and spec_from_file_location(name, source.path, loader=loader)
 
 
 class _Loader(SourceFileLoader):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
 from random import SystemRandom
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.caches import TextCache
@@ -120,7 +120,8 @@ def parse_submission(
     constrained_tasks: list[TaskPlan] = []
     priorities: dict[str, int] = {}
     for n, run_request in enumerate(run_requests):
-        request = RunSubmission.model_construct(**vars(run_request) | {"key": run_request.key or new_token(_rng)})
+        fields: dict[str, Any] = vars(run_request) | {"key": run_request.key or new_token(_rng)}
+        request = RunSubmission.model_construct(**fields)
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
             request = request.model_copy(update={"params": planner.read_params(request.params, new_params)})

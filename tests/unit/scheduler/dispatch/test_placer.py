@@ -19,7 +19,6 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.placement.strategies import GreedyStrategy, PlacementSolution
-from warrener_plugins.mincost.strategy import has_solver
 from warrener_services.scheduler.dispatch import placer
 
 
@@ -116,7 +115,6 @@ def test_jobs_consume_resources_as_well_as_slots_across_restart(
     )
 
 
-@pytest.mark.skipif(not has_solver(), reason="OR-Tools has no wheel for this version of Python")
 def test_min_cost_flow_leaves_scarce_workers_to_tasks_that_require_them(cluster: ClusterHarness) -> None:
     tasks = {f"g{n}": sleep_job(99, requires="gpu.count > 0") for n in range(4)}
     cluster.submit({**sleep_jobs(4, 99, priority=9, prefer="rack == 'b'"), **tasks})
