@@ -42,11 +42,12 @@ from warrener.files.workspace import format_names, get_job_dir
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.caller_state import IMPORTS_DIR, format_own_variables
+from warrener.sdk.caller_state import format_own_variables
 from warrener.sdk.encoding import (
     CONTENT_FILE,
     FUNCTION_ARGUMENT,
     STATE_ARGUMENT,
+    TAG,
     VALUE,
     VALUES_DIR,
     SerializationError,
@@ -191,10 +192,10 @@ class FunctionJobs:
         if not is_call or is_private or spec.is_workflow_function or FUNCTION_ARGUMENT in spec.kwargs or not journal:
             return None
         state = spec.kwargs.get(STATE_ARGUMENT, {})
-        state = state.get(VALUE, state) if isinstance(state, dict) else None
+        state = state.get(VALUE) if isinstance(state, dict) and TAG in state else state
         if not isinstance(state, dict):
             return None
-        imports_dir = state.get("imports", f"{journal}/{IMPORTS_DIR}")
+        imports_dir = state.get("imports", "")  # A call with its own environment keeps the values of its own import.
         key = (spec.code or "", spec.function or "" if module == PICKLED_MODULE else module, str(job.directory))
         return SharedImport(dispatch.run, key, str(imports_dir), self._is_driver_here(dispatch.run))
 

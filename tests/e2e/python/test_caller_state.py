@@ -423,7 +423,6 @@ def test_equal_seeds_give_equal_runs(server: Terminal, tmp_path: Path) -> None:
     assert run_python(server, tmp_path, {"flow.py": RANDOM}, "flow.py") == "[0, 0, 2, 3, 4, 4] 2\n"
 
 
-@pytest.mark.slow
 def test_variables_that_a_task_does_not_get_are_named(server: Terminal, tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(OWN_VALUES)
     done = Terminal(tmp_path, server.environment).run("run", "flow.py")
