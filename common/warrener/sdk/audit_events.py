@@ -89,13 +89,42 @@ def unsubscribe(listener: Callable[[Access], None]) -> None:
 def call_on_import(module: str, function: Callable[[], None]) -> None:
     """Call a function before an import statement first gets a module, or at once if that has been imported.
 
-    The function may import the module itself. Jobs that do not use the module thus spend no time on it.
+    The module is in `sys.modules` by then. Jobs that do not use it spend no time on it.
     """
     if module in sys.modules:
         function()
     else:
         _import_callbacks[module] = function
         _want("import")
+
+
+class _AfterImport:
+    """Finds and loads one top-level module as Python would, and then calls a function.
+
+    The event of an import comes before the module exists, and to import it from there would execute it twice.
+    """
+
+    def __init__(self, module: str, function: Callable[[], None]) -> None:
+        self._module = module
+        self._function = function
+        self._loader: Any = None
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        if name != self._module:
+            return None
+        sys.meta_path.remove(self)
+        spec: Any = next(filter(None, (finder.find_spec(name, path, target) for finder in sys.meta_path)), None)
+        if spec and spec.loader:
+            self._loader, spec.loader = spec.loader, self
+        return spec
+
+    def create_module(self, spec: Any) -> Any:
+        return self._loader.create_module(spec)
+
+    def exec_module(self, module: Any) -> None:
+        module.__loader__ = module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        self._function()
 
 
 def is_watched() -> bool:
@@ -145,8 +174,11 @@ def _hook(event: str, args: tuple[Any, ...]) -> None:
 
 def _dispatch(event: str, args: tuple[Any, ...]) -> None:
     if event == "import":
-        if (callback := _import_callbacks.pop(args[0].partition(".")[0], None)) is not None:
-            callback()
+        package = args[0].partition(".")[0]
+        if package in _import_callbacks and package not in sys.modules:
+            sys.meta_path.insert(0, _AfterImport(package, _import_callbacks.pop(package)))
+        elif package in _import_callbacks:  # Its own import has raised no event.
+            _import_callbacks.pop(package)()
         return
     thread = get_ident()
     if thread in _busy_threads:
