@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
+_JOB_ENTRY_POINTS = ("warrener.sdk.job_main", "warrener.runner.function_server")
 _UNSUPPORTED_OPTIONS = (*WORKER_OPTIONS, "needs", "outputs", "produces", "max_parallel")
 
 
@@ -69,7 +70,7 @@ class Executor(futures.Executor):
         if find_runner() is not None:
             raise RuntimeError("a workflow cannot use an Executor; make the function a task, and use its submit or map")
         # A job has its entry point in `__main__`. Other processes import that module too.
-        if getattr(getattr(sys.modules["__main__"], "main", None), "__module__", None) == "warrener.sdk.job_main":
+        if getattr(getattr(sys.modules["__main__"], "main", None), "__module__", None) in _JOB_ENTRY_POINTS:
             raise RuntimeError(
                 "a job cannot create an Executor; if a script does that when it is imported, "
                 'move the code under if __name__ == "__main__":'
