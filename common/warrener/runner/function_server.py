@@ -33,7 +33,7 @@ from warrener.core import system
 from warrener.runner import fork_server
 from warrener.runner.fork_safety import ProcessSnapshot, watch_library_import
 from warrener.runner.job import JobRunner
-from warrener.runner.processes import HANDLED_SIGNALS, IGNORED_SIGNALS, notify_worker, redirect_to_null
+from warrener.runner.processes import HANDLED_SIGNALS, IGNORED_SIGNALS, notify_worker, redirect_to_null, send_signal
 from warrener.runner.protocol import IMPORT, READY
 from warrener.sdk import job_main
 from warrener.sdk.audit_events import unwatched
@@ -142,19 +142,21 @@ class _Server:
         idle_timeout_s = None if request.pop("is_kept") else _IDLE_TIMEOUT_S
         system.kill_group_on_hangup(worker.fileno(), enabled=True)  # An import may never end.
         self._restore_process()
+        system.set_subreaper(enabled=True)  # This shows the programs that the import starts and detaches.
         try:
             hazard = self._import_for_run(**request)
         except BaseException as error:  # noqa: BLE001 - a job reports the error
             hazard = type(error).__name__
         system.kill_group_on_hangup(worker.fileno(), enabled=False)
         if not hazard:
+            system.set_subreaper(enabled=False)
             self.serve(worker, request["env"]["WARRENER_RUN"], idle_timeout_s)
             return
         notify_worker(worker.fileno(), f"{hazard}\n")
-        signal.signal(signal.SIGALRM, lambda *_: os.killpg(0, signal.SIGKILL))
+        signal.signal(signal.SIGALRM, lambda *_: _abandon_import())
         signal.alarm(_EXIT_TIMEOUT_S)
         finalize()
-        os.killpg(0, signal.SIGKILL)
+        _abandon_import()
 
     def _import_for_run(self, imports: str, env: dict[str, str]) -> str:
         """Import the module of a call, and return why other calls cannot continue from there, if so.
@@ -247,8 +249,11 @@ def _has_users_finalizer(kind: type) -> bool:
     )
 
 
-def _abandon_import(_message: str) -> NoReturn:
-    """End a run server whose import has been refused. Each job then gets that error itself."""
+def _abandon_import(_message: str = "") -> NoReturn:
+    """End a run server, and all that its import has started. Each job makes that import, and gets its errors."""
+    with unwatched():
+        for pid in system.list_descendants():
+            send_signal(pid, signal.SIGKILL)
     os.killpg(0, signal.SIGKILL)
     os._exit(1)
 

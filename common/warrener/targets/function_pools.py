@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import socket
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
@@ -34,15 +35,21 @@ class _FunctionPool(RunnerPool):
     def __init__(self) -> None:
         super().__init__()
         self._starting: asyncio.Task[None] | None = None
+        self._started_s = 0.0
         self._is_usable = True
 
-    async def start_server(self) -> bool:
-        """Wait until the server is ready, and return whether it is. Cancelling this does not affect other jobs."""
+    async def start_server(self, timeout_s: float | None = None) -> bool:
+        """Wait until the server is ready, and return whether it is. Cancelling this does not affect other jobs.
+
+        `timeout_s` counts from the server's start, so a job that asks again does not wait again.
+        """
         if self._is_usable and not self.is_starting and (self._socket is None or has_exited(self._socket)):
             self._starting = asyncio.create_task(self._start())
+            self._started_s = time.monotonic()
         if self._starting is not None and self.is_starting:
-            await asyncio.wait([self._starting])
-        return self._is_usable
+            remaining_s = timeout_s and max(0, self._started_s + timeout_s - time.monotonic())
+            await asyncio.wait([self._starting], timeout=remaining_s)
+        return self._is_usable and not self.is_starting
 
     async def _start(self) -> None:
         self.kill()
@@ -121,7 +128,10 @@ class FunctionPools:
         self._runs: dict[object, _RunPool] = {}
 
     async def choose(self, job: Job) -> RunnerPool | None:
-        """Return the pool whose server has imported the most for a job, or None if it needs a new interpreter."""
+        """Return the pool whose server has imported the most for a job, or None if it needs a new interpreter.
+
+        A job does not wait for the user's module beyond its timeout. It then imports that itself, and can time out.
+        """
         if job.preload is None or not system.SUPPORTS_FORK_SERVERS:
             return None
         variables = {**job.env, **job.secrets}
@@ -130,7 +140,7 @@ class FunctionPools:
         key = (*job.argv, frozenset(variables.items()), tuple(settings), tuple(job.preload.libraries))
         shared = job.preload.shared
         run_key = (key, shared and shared._replace(is_kept=False), job.resources)
-        if (run := _touch(self._runs, run_key)) is not None and await run.start_server():
+        if (run := _touch(self._runs, run_key)) is not None and await run.start_server(job.timeout_s):
             return run
         if (library := _touch(self._libraries, key)) is None:
             if not _make_room(self._libraries, MAX_LIBRARY_SERVERS):
@@ -139,11 +149,12 @@ class FunctionPools:
             variables["SHLVL"] = variables.get("SHLVL", "").lstrip("0") or "1"
             variables["WARRENER_PRELOAD"] = json.dumps([str(self._attempts), job.preload.libraries, settings])
             library = self._libraries[key] = _LibraryPool(job.argv, variables)
-        if shared is not None and run is None and _make_room(self._runs, MAX_RUN_SERVERS):
-            run = self._runs[run_key] = _RunPool(library, shared, own)
-            if await run.start_server():
-                return run
-        return library if await library.start_server() else None
+        if not await library.start_server():
+            return None
+        if shared is not None and run_key not in self._runs and _make_room(self._runs, MAX_RUN_SERVERS):
+            self._runs[run_key] = _RunPool(library, shared, own)
+        run = self._runs.get(run_key)
+        return run if run is not None and await run.start_server(job.timeout_s) else library
 
     def release_run(self, run: RunId) -> None:
         """End the servers that have imported the modules of a run."""

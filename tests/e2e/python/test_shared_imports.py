@@ -6,8 +6,10 @@ import gzip
 import json
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.terminal import Terminal
@@ -107,3 +109,30 @@ def test_file_that_a_call_leaves_open_in_its_module_is_completed(server, tmp_pat
 def test_output_of_the_import_is_in_each_log(server, tmp_path):
     assert run_calls(server, tmp_path, "print('loading')", "n") == ([0, 1, 2, 3], True)
     assert "loading" in Terminal(tmp_path, server.environment).check_output("logs", "last", "call")
+
+
+IN_RUN_SERVER = "open('imports').read() == 'xxx'"
+
+
+def test_program_that_a_rejected_import_has_detached_is_stopped(server, tmp_path):
+    top_level = f"if {IN_RUN_SERVER}: os.system('setsid sleep 600 >/dev/null 2>&1 & echo $! > pid')"
+    assert run_calls(server, tmp_path, top_level, "n") == ([*range(CALLS)], False)
+    with suppress(psutil.NoSuchProcess):
+        sleeper = psutil.Process(int((tmp_path / "pid").read_text()))
+        is_stopped = sleeper.status() == psutil.STATUS_ZOMBIE
+        sleeper.kill()
+        assert is_stopped
+
+
+@pytest.mark.slow
+def test_call_does_not_wait_for_a_shared_import_beyond_its_timeout(server, tmp_path):
+    # The shared import and the call wait for each other, so the call has to start while that import goes on.
+    top_level = (
+        "import time\ndef meet(own, other):\n    open(own, 'w').close()\n"
+        "    while not os.path.exists(other): time.sleep(0.05)\n"
+        f"if {IN_RUN_SERVER}: meet('importing', 'called'); meet('imported', 'called')"
+    )
+    flow = FLOW.format(top_level=top_level, expression="meet('called', 'imported')", calls=1)
+    (tmp_path / "flow.py").write_text(flow)
+    Terminal(tmp_path, server.environment).check_output("run", "flow.py")
+    assert (tmp_path / "imports").read_text() == "xxxx"
