@@ -20,6 +20,7 @@ Nothing refers to the outputs until the scheduler has accepted the attempt's rep
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
 import os
@@ -685,6 +686,12 @@ class _OutputScan:
     def _add_link(self, link: Entry, path: Path) -> None:
         """Keep a link between outputs. Any other link must point to the job's own files, and is replaced with them."""
         name = link.resolved_target
+        try:
+            path.stat()
+        except OSError as error:
+            if error.errno == errno.ELOOP:
+                self._reject(link.path, f"is a link to {link.target}, which leads back to it")
+                return
         if is_inner_link(link) and (name in self._outputs if self._plan.outputs else not self._sources.overlaps(name)):
             self._entries.append(link)
             return

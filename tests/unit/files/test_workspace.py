@@ -138,7 +138,7 @@ def test_output_that_is_made_from_an_input_by_a_link_is_a_file(jobs: Jobs, size:
 
 
 @pytest.mark.parametrize(
-    "command", ["ln -s /etc/passwd out", "mkdir out; ln -s ../../../x out/x", "mkfifo out", "true"]
+    "command", ["ln -s /etc/passwd out", "mkdir out; ln -s ../../../x out/x", "ln -s out out", "mkfifo out", "true"]
 )
 def test_unsuitable_output_fails_with_its_name(jobs: Jobs, command: str) -> None:
     with pytest.raises(TaskFailedError, match="output out"):
