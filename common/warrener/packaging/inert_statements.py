@@ -37,9 +37,9 @@ INERT_MODULES = frozenset(
 """The libraries whose import only binds a name."""
 _INERT_CALLABLES = re.compile(
     r"""
-    builtins\.(abs|all|any|bool|bytes|chr|classmethod|dict|enumerate|float|format|frozenset|int|isinstance|len|list|max
-        |min|object|ord|print|property|range|repr|reversed|round|set|sorted|staticmethod|str|sum|tuple|zip
-        |\w*(Error|Exception|Warning))
+    builtins\.(abs|all|any|bool|bytes|chr|classmethod|dict|enumerate|float|format|frozendict|frozenset|int|isinstance
+        |len|list|max|min|object|ord|print|property|range|repr|reversed|round|sentinel|set|sorted|staticmethod|str|sum
+        |tuple|zip|\w*(Error|Exception|Warning))
     | (abc|collections|dataclasses|datetime|enum|fractions|math|operator|os\.path|string|textwrap|tomllib|typing
         |importlib\.resources|warrener)\.[\w.]+
     | functools\.(cache|cached_property|lru_cache|partial|total_ordering|wraps) | contextlib\.(async)?contextmanager

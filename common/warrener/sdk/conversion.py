@@ -20,6 +20,7 @@ _GENERIC_NAMES = {
     **dict.fromkeys(("dict", "Mapping", "MutableMapping"), "dict"),
     **dict.fromkeys(("set", "Set", "MutableSet"), "set"),
     **dict.fromkeys(("Union", "UnionType"), "union"),
+    "frozendict": "frozendict",
     "frozenset": "frozenset",
     "tuple": "tuple",
 }
@@ -78,6 +79,19 @@ def find_object(name: str, *, may_import: bool = True) -> Any:
     return found
 
 
+def find_aliased_type(annotation: Any) -> Any:
+    """Return the type that a `NewType` or a `type` alias stands for, with its arguments, or else `None`."""
+    alias = getattr(annotation, "__origin__", annotation)
+    if type(alias).__name__ != "TypeAliasType":
+        return getattr(annotation, "__supertype__", None)
+    arguments = dict(zip(alias.__type_params__, getattr(annotation, "__args__", ())))  # noqa: B905 - Python 3.9
+    value = alias.__value__
+    used = () if isinstance(value, type) else getattr(value, "__parameters__", ())
+    if arguments and used:
+        return value[tuple(arguments.get(one, Any) for one in used)]
+    return next((argument for one, argument in arguments.items() if one is value), value)
+
+
 def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each kind of annotation
     """Return the description of a type annotation, or `None` if values of that type need no conversion."""
     import typing
@@ -86,8 +100,8 @@ def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each 
     arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
         return describe_type(arguments[0])
-    if hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
-        return describe_type(getattr(annotation, "__supertype__", None) or annotation.__value__)
+    if (aliased := find_aliased_type(annotation)) is not None:
+        return describe_type(aliased)
     if origin is not None:
         kind = "union" if origin is typing.Union else _GENERIC_NAMES.get(getattr(origin, "__name__", ""))
         return None if kind is None else [kind, *("..." if item is ... else describe_type(item) for item in arguments)]
@@ -95,7 +109,7 @@ def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each 
         return "None"
     if not isinstance(annotation, type) or annotation in (object, Any) or annotation.__module__ == "inspect":
         return None
-    if annotation in (list, dict, set, frozenset, tuple):
+    if annotation.__module__ == "builtins" and annotation.__name__ in _GENERIC_NAMES:
         return [annotation.__name__]
     return "pathlib:Path" if annotation.__name__ in ("Path", "PosixPath") else get_class_name(annotation)
 
@@ -141,14 +155,14 @@ def _convert(value: Any, described: Any) -> Any:
     kind, *arguments = described
     if kind == "union":
         return _convert_to_union(value, [item for item in arguments if item != "None"])
-    if not isinstance(value, dict if kind == "dict" else list):
+    if not isinstance(value, dict if kind in ("dict", "frozendict") else list):
         raise TypeError(f"it is a {type(value).__name__}")
     if isinstance(value, dict):
         keys, values = arguments or (None, None)
         is_json = keys in ("builtins:int", "builtins:float", "builtins:bool")
-        return {
-            convert(json.loads(key) if is_json else key, keys): convert(item, values) for key, item in value.items()
-        }
+        return find_object(f"builtins:{kind}")(
+            (convert(json.loads(key) if is_json else key, keys), convert(item, values)) for key, item in value.items()
+        )
     if kind == "tuple" and arguments and "..." not in arguments:
         if len(arguments) != len(value):
             raise ValueError(f"expected {len(arguments)} items")

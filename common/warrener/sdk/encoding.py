@@ -58,7 +58,7 @@ PICKLE_MARK = 'pickle"'
 _MAX_READABLE_HEX_DIGITS = 3_000
 """Python refuses to format integers with more than 4,300 decimal digits."""
 _SEQUENCE_TAGS = frozenset({"tuple", "set", "frozenset", "deque"})
-_MAPPING_TAGS = frozenset({"dict", "OrderedDict", "Counter", "defaultdict"})
+_MAPPING_TAGS = frozenset({"dict", "OrderedDict", "Counter", "defaultdict", "frozendict"})
 _OBJECT_TAGS = frozenset({"dataclass", "namedtuple", "pydantic"})
 _TRANSPARENT_TAGS = frozenset(
     {"date", "time", "datetime", "timedelta", "Decimal", "UUID", "Path", "PurePath", "enum", "numpy.scalar"}

@@ -15,7 +15,7 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from warrener.sdk.conversion import convert, describe_type, get_field_types
+from warrener.sdk.conversion import convert, describe_type, find_aliased_type, get_field_types
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.serialization import to_plain_json
 
@@ -41,7 +41,7 @@ def list_alternatives(hint: Any) -> list[Any]:
         return [option for argument in arguments for option in list_alternatives(argument)]
     if origin is typing.Literal and None in arguments:
         return [hint, type(None)]
-    inner = getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)
+    inner = find_aliased_type(hint)
     return [hint] if inner is None else list_alternatives(inner)
 
 

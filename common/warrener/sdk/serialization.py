@@ -12,6 +12,7 @@ Modules are imported only when a value needs them, because this code runs in eve
 from __future__ import annotations
 
 import binascii
+import builtins
 import collections
 import functools
 import importlib
@@ -59,11 +60,12 @@ _MAX_FIELDS = 200
 """A dictionary with more entries is stored as a whole, instead of storing its largest entries."""
 _UNSAFE_TEXT = re.compile("[\0\ud800-\udfff]")
 _SEQUENCES = {tuple: "tuple", set: "set", frozenset: "frozenset", collections.deque: "deque"}
-_MAPPINGS = {
+_MAPPINGS: dict[type, str] = {
     dict: "dict",
     collections.OrderedDict: "OrderedDict",
     collections.Counter: "Counter",
     collections.defaultdict: "defaultdict",
+    **({builtins.frozendict: "frozendict"} if hasattr(builtins, "frozendict") else {}),
 }
 _FACTORIES = {cls.__name__: cls for cls in (list, set, dict, int, float, str)}
 
@@ -605,6 +607,7 @@ _BUILDERS: dict[str, Callable[[Any, dict[str, Any]], Any]] = {
     "deque": lambda value, node: collections.deque(value, node.get("maxlen")),
     "dict": lambda value, _: dict(value),
     "OrderedDict": lambda value, _: collections.OrderedDict(value),
+    "frozendict": lambda value, _: find_object("builtins:frozendict")(value),
     "Counter": lambda value, _: collections.Counter(dict(value)),
     "defaultdict": lambda value, node: collections.defaultdict(_FACTORIES.get(node.get("factory", "")), value),
 }

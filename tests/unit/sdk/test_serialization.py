@@ -360,3 +360,16 @@ def test_readable_form_describes_only_the_parts_that_json_lacks(store: ValueStor
     assert to_readable(Encoder(store).encode(value)) == {
         "day": "2026-01-02", "raw": "<bytes>", "rows": "<a list of 50000 items>", "pair": [1, "inf"],
     }  # fmt: skip
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs `type` and `frozendict`")
+def test_generic_aliases_and_frozen_dictionaries_are_converted():
+    names = {"dt": dt}
+    exec(
+        "type Rows[K, V] = list[tuple[V, K]]\ntype Same[T] = T\n"
+        "cases = [(Rows[int, dt.date], [(dt.date(2026, 1, 2), 1)]), (Same[dt.date], dt.date(2026, 1, 2)),"
+        " (frozendict[str, float], frozendict(a=1.0)), (frozendict, frozendict(a=1))]",
+        names,
+    )
+    for annotation, value in names["cases"]:
+        assert repr(convert(json.loads(json.dumps(to_plain_json(value))), describe_type(annotation))) == repr(value)
