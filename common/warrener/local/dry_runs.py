@@ -59,7 +59,7 @@ class _SimulatedRun(Driver):
         super().__init__(self, CallValues(self, f"{scratch}/new", f"{scratch}/fetched", ""), "", catalog["software"])
         self._fingerprints = catalog["fingerprints"]
         graph = CodeGraph(json.loads(workflow.package.modules[GRAPH_FILE]))
-        self.fingerprints = Fingerprints(graph, str(workflow.directory))
+        self.fingerprints = Fingerprints(graph, str(workflow.directory), workflow.package.modules.__getitem__)
         self._server = server
         self._file = get_code(workflow.function.function).co_filename
         baseline = record_baseline(workflow.function.__module__)

@@ -31,10 +31,10 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import members, task_logging, variables
+from warrener.sdk import lazy_imports, members, task_logging, variables
 from warrener.sdk.code_references import NOTEBOOK
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import PLAIN_DIGEST, STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
@@ -176,7 +176,7 @@ class Baseline:
             SerializationError: If it names a variable that has changed, but cannot be pickled.
         """
         reads = [*self._iter_reads([function, *others], finder, is_certain=True)]
-        values = [value for module in [*finder.modules.values()] for value in [*vars(module).values()]]
+        values = [lazy_imports.peek(one) for module in [*finder.modules.values()] for one in [*vars(module).values()]]
         if get_module_name("__main__") == NOTEBOOK:
             values += (value for value in vars(sys.modules["__main__"]).values() if issubclass(type(value), type))
         possible = [value for value in values if issubclass(type(value), type) or (has_callbacks and _is_helper(value))]
@@ -199,7 +199,7 @@ class Baseline:
         if module not in self._modules and module in sys.modules:
             self.add(sys.modules[module])
         before = self._known.get(name)
-        is_same_object = before is not None and before.identity == id(value)
+        is_same_object = before is not None and (before.identity == id(value) or _was_lazy(before, value))
         if is_same_object and variables.is_opaque(variable):
             return
         digest = self._examine(variable).digest
@@ -395,6 +395,7 @@ class Caller:
         self, function: Any, *,
         own_variables: Collection[str] = (), has_own_environment: bool = False, has_callbacks: bool = False,
         others: Iterable[Any] = (), named_environment: dict[str, str] | None = None,
+        later_imports: Iterable[CodeType] = (),
     ) -> dict[str, Any]:  # fmt: skip
         """Return the hidden arguments for a call, in encoded form. Those that would be empty are left out.
 
@@ -405,6 +406,7 @@ class Caller:
             has_callbacks: Whether the call's arguments may contain functions.
             others: Further functions and classes that the job is known to use.
             named_environment: Gets a digest of each environment variable that the function may read.
+            later_imports: The user's modules that the function may import, and that this process has not imported.
 
         Raises:
             SerializationError: If a variable has changed, but cannot be sent.
@@ -414,7 +416,7 @@ class Caller:
         if named_environment is not None:
             from warrener.sdk.environment_reads import list_named_variables
 
-            named = list_named_variables(finder.code, finder.names, (read.value for read in reads))
+            named = list_named_variables([*finder.code, *later_imports], finder.names, (read.value for read in reads))
             named_environment |= {name: self._hash(os.environ[name]) for name in named if name not in own_variables}
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
@@ -615,6 +617,11 @@ def _build_unsendable_error(name: str, problem: str) -> SerializationError:
         f"{format_variables([name])} does not come from the import of a module, and cannot be sent to the process "
         f"that uses it ({problem}); create it at the top level of a module, or in the task"
     )
+
+
+def _was_lazy(before: _Known, value: Any) -> bool:
+    """Return whether a variable has a value because its lazy import has taken place."""
+    return lazy_imports.is_lazy(before.value) and lazy_imports.peek(before.value) is value
 
 
 def _is_helper(value: Any) -> bool:

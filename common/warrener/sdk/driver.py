@@ -926,9 +926,8 @@ class Driver:
             pickled = self._host.get_caller().code
             start = len(pickled)
             fields, hidden = self._host.locate_function(task)
-            self._task_roots = (
-                self.fingerprints.find_task(task.function, pickled[start:]) if self.fingerprints else None
-            )
+            roots = self.fingerprints.find_task(task.function, pickled[start:]) if self.fingerprints else None
+            self._task_roots = roots
             own = {name: options.get(name) for name in ("env", "secrets")}
             self._named_environment = {}
             hidden |= self._host.get_caller().capture(
@@ -937,6 +936,7 @@ class Driver:
                 has_own_environment=any(value != self._main.defaults.get(name) for name, value in own.items()),
                 has_callbacks=key[1],
                 named_environment=self._named_environment if options.get("cache") else None,
+                later_imports=self.fingerprints.list_later_imports(roots) if self.fingerprints and roots else (),
             )
             self._map_states = {key: (fields, hidden)}
         call.fields, hidden = self._map_states[key]

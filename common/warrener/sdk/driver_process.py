@@ -27,6 +27,7 @@ from functools import partial
 from types import ModuleType
 from typing import Any, NoReturn
 
+from warrener.sdk.audit_events import unwatched
 from warrener.sdk.call_values import CallValues, Source
 from warrener.sdk.caller_state import (
     IMPORTS_DIR,
@@ -97,7 +98,8 @@ class DriverProcess:
         )
         self._driver = Driver(self, self._values, request["run"], self._catalog["software"])
         if (graph := load_graph(request["code"])) is not None:
-            self._driver.fingerprints = Fingerprints(graph, None if request["is_private"] else request["directory"])
+            directory = None if request["is_private"] else request["directory"]
+            self._driver.fingerprints = Fingerprints(graph, directory, partial(_read_packaged_file, request["code"]))
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None
@@ -362,3 +364,8 @@ def _wait_for_log(pipes: Sequence[int]) -> None:
             if not any(any(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4))) for pipe in pipes):
                 return
             time.sleep(0.001)
+
+
+def _read_packaged_file(code: str, name: str) -> bytes:
+    with unwatched(), open(os.path.join(code, name), "rb") as file:
+        return file.read()

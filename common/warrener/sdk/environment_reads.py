@@ -10,6 +10,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from warrener.sdk.user_modules import is_user_module
+from warrener.sdk.variables import list_names
 
 _READERS = frozenset({"environ", "environb", "getenv", "getenvb"})
 _VOLATILE = re.compile(r"WARRENER_.*|TRACEPARENT|GIT_CEILING_DIRECTORIES|TMPDIR|PWD|OLDPWD|SHLVL|_")
@@ -20,19 +21,23 @@ def list_named_variables(code: Iterable[Any], names: Collection[str], values: It
     """Return the variables of this process that some code may read. Letter case does not count.
 
     Args:
-        code: The functions and classes that a task can reach.
-        names: The global names and attributes in them.
+        code: The functions and classes that a task can reach, and the code of the modules that it imports itself.
+        names: The global names and attributes in those functions and classes.
         values: The values of the modules' variables that they read.
     """
     texts = [*_iter_texts(tuple(values))]
     fields = set[str]()
+    has_reader = not _READERS.isdisjoint(names)
     for one in code:
         if isinstance(one, FunctionType) and _is_users(one):
             texts += _iter_texts((one.__code__, one.__defaults__, *(one.__kwdefaults__ or {}).values()))
         elif isinstance(one, type):
             fields.update(_iter_settings(one))
+        elif isinstance(one, CodeType):
+            texts += _iter_texts(one)
+            has_reader |= not list_names(one).isdisjoint({*_READERS, "BaseSettings"})
     wanted = {*fields, *(name for text in texts for name in _EXPANSION.findall(text))}
-    if not _READERS.isdisjoint(names):
+    if has_reader:
         wanted.update(texts)
     wanted = {name.upper() for name in wanted}
     prefixes = tuple(name for name in wanted if name.endswith("_") and name != "_")

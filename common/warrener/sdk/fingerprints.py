@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import hashlib
 import re
+import sys
+import warnings
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import accumulate
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from warrener.sdk import code_graph, variables
@@ -40,10 +42,18 @@ class Fingerprint(NamedTuple):
 
 
 class Fingerprints:
-    """Computes the fingerprints of the calls in one package. `directory` is the workflow's, if this host has it."""
+    """Computes the fingerprints of the calls in one package.
 
-    def __init__(self, graph: CodeGraph, directory: str | None) -> None:
+    Args:
+        graph: The package's graph.
+        directory: The workflow's directory, if this host has it.
+        read_file: Returns the content of a file in the package.
+    """
+
+    def __init__(self, graph: CodeGraph, directory: str | None, read_file: Callable[[str], bytes]) -> None:
         self._graph = graph
+        self._read_file = read_file
+        self._compiled: dict[str, CodeType | None] = {}
         self._copies = copies = ProjectCopies(graph, directory) if directory else None
         files = (node for node in graph.nodes if node.kind == code_graph.DATA)
         self._intact = {node.file: copies.get_version(node) for node in files if copies and not copies.is_changed(node)}
@@ -86,6 +96,18 @@ class Fingerprints:
         if get_module_name(str(unwrap(function).__module__)) not in self._graph.names:
             return frozenset(self._graph.names[code_graph.EVERYTHING])
         return self.find([function, *pickled])
+
+    def list_later_imports(self, roots: frozenset[int]) -> Iterator[CodeType]:
+        """Yield the code of the modules that a call can reach, and that this process has not imported."""
+        for file in {self._graph.nodes[number].file for number in self._reach(roots)}:
+            module = file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+            if file.endswith(".py") and module not in sys.modules and module != get_module_name("__main__"):
+                if file not in self._compiled:
+                    self._compiled[file] = None
+                    with suppress(SyntaxError, ValueError), warnings.catch_warnings():  # The task reports these.
+                        warnings.simplefilter("ignore")
+                        self._compiled[file] = compile(self._read_file(file), file, "exec", dont_inherit=True)
+                yield from filter(None, [self._compiled[file]])
 
     def add_variables(self, roots: frozenset[int], digests: Mapping[str, str]) -> frozenset[int]:
         """Add the classes and functions in the variables that a call reads. `digests` is its `VARIABLES_ARGUMENT`."""

@@ -17,7 +17,7 @@ from importlib import import_module
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import members, pickling
+from warrener.sdk import lazy_imports, members, pickling
 from warrener.sdk.code_references import NOTEBOOK, find_import_name, reduce_code, unwrap
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
@@ -222,7 +222,7 @@ class ReadFinder:
                 yield from self._iter_named(code, module, pending)
 
     def _iter_named(self, function: FunctionType, home: ModuleType | None, pending: list[Any]) -> Iterator[Variable]:
-        names = _list_names(function.__code__)
+        names = list_names(function.__code__)
         self.names |= names
         modules = [module for name in names if name != "__main__" and is_user_module(module := sys.modules.get(name))]
         package = function.__globals__.get("__package__")
@@ -241,19 +241,19 @@ class ReadFinder:
             is_dynamic = not names.isdisjoint(_DYNAMIC_LOOKUPS) if module is home else "getattr" in names
             for name in sorted(namespace if is_dynamic and module_name != NOTEBOOK else names & namespace.keys()):
                 if not name.startswith("__"):
-                    value = namespace[name]
+                    value = lazy_imports.peek(namespace[name])
                     if is_user_module(value) and value not in modules:
                         modules.append(value)
                     yield Variable(f"{module_name}:{name}", value)
 
 
 @lru_cache(maxsize=4_096)
-def _list_names(code: CodeType) -> frozenset[str]:
+def list_names(code: CodeType) -> frozenset[str]:
     """Return the global names and attributes that some code mentions, and its texts if it looks things up by name."""
     names = {*code.co_names}
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            names |= _list_names(constant)
+            names |= list_names(constant)
         elif isinstance(constant, str) and not names.isdisjoint({"getattr", "import_module", *_DYNAMIC_LOOKUPS}):
             names.add(constant)
     return frozenset(names)
@@ -263,7 +263,7 @@ def list_related_modules(start: ModuleType) -> list[ModuleType]:
     """Return a module, and the user's modules from which it has taken anything, directly or not."""
     modules = [start]
     for module in modules:  # The list grows.
-        for value in [*vars(module).values()]:
+        for value in map(lazy_imports.peek, [*vars(module).values()]):
             kind = type(value)
             owner = getattr(value, "__module__", "") if is_code(value) else kind.__module__
             related = value if issubclass(kind, ModuleType) else sys.modules.get(str(owner))
@@ -362,7 +362,7 @@ def _find_sentinel(sentinel: object) -> str:
 def read(name: str) -> Any:
     """Return the value of a variable, or `MISSING`. This imports its module."""
     owner, key = _locate(name)
-    return _get_member(owner, key)
+    return lazy_imports.peek(_get_member(owner, key))
 
 
 def assign(name: str, value: Any, *, in_place: bool) -> None:
@@ -377,6 +377,7 @@ def assign(name: str, value: Any, *, in_place: bool) -> None:
             return
         in_place = True
     present = _get_member(owner, key)
+    present = lazy_imports.resolve(present) if in_place else present
     if present is value:  # A singleton has taken its state when it was unpickled.
         return
     if not (in_place and type(present) is type(value) and _replace_content(present, value)):
@@ -418,7 +419,7 @@ def _locate(name: str) -> tuple[Any, str]:
     *parents, key = path.split(".")
     owner: Any = vars(sys.modules["__main__"] if module == get_module_name("__main__") else import_module(module))
     for parent in parents:
-        owner = _get_member(owner, parent)
+        owner = lazy_imports.resolve(_get_member(owner, parent))
         if owner is MISSING:
             raise LookupError(name)
     return owner, key

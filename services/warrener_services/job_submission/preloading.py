@@ -1,7 +1,8 @@
 """Finds the installed modules with which a function's module starts, so that a server can import them ahead of it.
 
 Only the imports count that precede all other code of the module and the function. That code could set
-`OMP_NUM_THREADS`, or change the search path. `warrener.runner.function_server` tries which of them survive a fork.
+`OMP_NUM_THREADS`, or change the search path. A lazy import does not count either. `warrener.runner.function_server`
+tries which of them survive a fork.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ def _iter_leading_imports(code_dir: Path, module: str, function: str, seen: set[
             node.body for node in body if isinstance(node, _DEFINITIONS) and (name, node.name) == (module, function)
         ]
         for statement in chain(body, *called[-1:]):
+            if getattr(statement, "is_lazy", False):
+                continue
             if isinstance(statement, (ast.Import, ast.ImportFrom)):
                 for imported in iter_imports(statement, package):
                     yield from _iter_leading_imports(code_dir, imported, "", seen)

@@ -65,7 +65,7 @@ def build(body: str, top: str = "", lib: str = LIB, data: dict[str, str] = DATA)
 
 
 def compute(graph: CodeGraph) -> Fingerprint:
-    return Fingerprints(graph, None).compute(frozenset(graph.find("flow:t")), is_cached=True)
+    return Fingerprints(graph, None, {}.__getitem__).compute(frozenset(graph.find("flow:t")), is_cached=True)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def observe(package: GeneratedPackage, directory: Path) -> dict[str, tuple[int, 
     forget_modules()
     flow = importlib.import_module("flow")
     files = FunctionPackage(flow.flow, entry=directory / "flow.py").build().modules
-    fingerprints = Fingerprints(CodeGraph(json.loads(files[GRAPH_FILE])), None)
+    fingerprints = Fingerprints(CodeGraph(json.loads(files[GRAPH_FILE])), None, files.__getitem__)
     found = {}
     for name in package.arguments:
         function, argument = getattr(flow, name).function, eval(package.render_argument(name), vars(flow))
