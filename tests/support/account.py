@@ -77,7 +77,7 @@ def get_ordinary_account() -> UnixAccount:
 def _create_python(account: UnixAccount) -> None:
     """Create the account's virtual environment. The tests' own interpreter may be in root's home directory."""
     venv, name = account.python.parent.parent, f"python{sysconfig.get_python_version()}"
-    for python in (f"/usr/bin/{name}", sys.executable):
+    for python in (f"/usr/bin/{name}", Path(sys.executable).resolve()):
         command = account.wrap_command("env", python, "-I", "-m", "venv", "--without-pip", venv)
         if subprocess.run(command, capture_output=True, check=False).returncode == 0:
             line = f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"

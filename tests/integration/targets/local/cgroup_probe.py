@@ -45,7 +45,7 @@ async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, direc
         pass
     text = b"".join(piece.data for piece in target.open_output(started).read(10_000) if piece.stream == "stdout")
     await target.clean_up(started)
-    return {**asdict(end), "printed": text.decode()}  # type: ignore[call-overload]
+    return {**asdict(end), "result": None, "printed": text.decode()}  # type: ignore[call-overload]
 
 
 async def run_jobs(groups: CgroupManager, directory: Path) -> dict[str, object]:
