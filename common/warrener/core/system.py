@@ -741,8 +741,8 @@ def get_new_file_group(directory: os.stat_result, process_group: int) -> int:
 
 def close_descriptors(first: int) -> None:
     """Close all file descriptors from a number on."""
-    # macOS tries each number in the range, and its limit may be infinite.
-    os.closerange(first, max(_list_numbers("/dev/fd")) + 1 if _IS_PORTABLE else os.sysconf("SC_OPEN_MAX"))
+    # macOS, and a Python that was built without `close_range`, try each number in the range.
+    os.closerange(first, max(_list_numbers("/dev/fd"), default=os.sysconf("SC_OPEN_MAX")) + 1)
 
 
 def read_extended_attribute(path: os.PathLike[str], name: str) -> bytes:

@@ -48,7 +48,7 @@ def run_batch_script(directory: str, *options: str) -> None:
     from warrener.runner.batch import BatchJobRunner
 
     os.chdir(directory)
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    system.close_descriptors(3)
     secrets = read_secrets(0)
     wakeup = set_up_process()
     if record := claim_attempt():

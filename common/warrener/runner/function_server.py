@@ -205,7 +205,7 @@ class _Server:
 
     def _run_job(self, attempt_env: Mapping[bytes, bytes]) -> NoReturn:
         """Run the job in the child of a runner, and exit."""
-        os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+        system.close_descriptors(3)
         os.environb.update(attempt_env)
         os.environ["PWD"] = os.getcwd()
         system.set_process_title(b"python " + attempt_env.get(b"WARRENER_TASK", b""))
