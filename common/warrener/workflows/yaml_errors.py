@@ -9,6 +9,8 @@ from typing import Any
 
 import yaml
 
+from warrener.core.validation_messages import MAX_DEPTH
+
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
 _COLON_IN_VALUE_PATTERN = re.compile(r"""[ -]*(?P<key>[\w.-]{1,100}): +[^\s"'{\[].*:(?:\s|$)""")
 _FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -71,6 +73,7 @@ _YAML_ERROR_MESSAGES = (
         r"start any token",
         "a tab or a reserved character is not allowed here; indent with spaces, and quote text with special characters",
     ),
+    (r"nesting depth", f"nested more than {MAX_DEPTH} levels deep"),
     (r"sequence entries", "a list of - items must begin on a new line"),
     (r"block scalar", "after | or >, the text must begin on the next line"),
     (
