@@ -376,10 +376,16 @@ if __name__ == "__main__":
 """
 
 
+def write_pilot_script(project: Project) -> None:
+    (project.directory / "calls.py").write_text(PILOT_SCRIPT)
+    # An Executor pickles the functions of a script, which needs the same version of Python on the cluster.
+    project.env["WARRENER_TARGET_PYTHON"] = str(get_ordinary_account().python)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["workflow", "executor"])
 def test_python_calls_share_one_pilot(project: Project, program: str) -> None:
-    (project.directory / "calls.py").write_text(PILOT_SCRIPT)
+    write_pilot_script(project)
     assert "note:" not in project.run(get_ordinary_account().python, "calls.py", program, "max=1,cpus=2,idle=20s")
     (job,) = project.read_lines("jobs")
     assert re.search(rf"job {job}_0 on n1: 2 cores, 21 tasks in .* % busy", project.run("warrener", "why", "last"))
@@ -388,7 +394,7 @@ def test_python_calls_share_one_pilot(project: Project, program: str) -> None:
 
 @pytest.mark.slow
 def test_executor_suggests_pilots_once(project: Project) -> None:
-    (project.directory / "calls.py").write_text(PILOT_SCRIPT)
+    write_pilot_script(project)
     assert project.run(get_ordinary_account().python, "calls.py", "executor", "").count("add pilots=4") == 1
 
 

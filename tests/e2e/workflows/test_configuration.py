@@ -112,7 +112,8 @@ def test_layers_are_merged_as_snakemake_merges_them(tmp_path: Path) -> None:
     names = [f"case{n}" for n in range(500)]
     files = {f"{file}.json": json.dumps({name: {"x": build_value(rng, 3)} for name in names}) for file in "ab"}
     files["config.json"] = json.dumps({name: {"kept": 1} for name in names})
-    files["flow.yaml"] = "workflow: w\nconfig: config.json\ntasks: {t: {shell: ls}}"
+    params = json.dumps({name: {"type": "any"} for name in names})  # Otherwise a layer cannot change a value's type.
+    files["flow.yaml"] = f"workflow: w\nconfig: config.json\nparams: {params}\ntasks: {{t: {{shell: ls}}}}"
     files["Snakefile"] = 'configfile: "config.json"\nimport json\nwith open("merged", "w") as f: json.dump(config, f)'
     write_files(tmp_path, files)
     pairs = [f"{name}={{x: {{a: {{b: word}}}}}}" for name in names[::5]]
