@@ -23,6 +23,7 @@ for module, pattern in {
 }.items():
     for name in [*filter(re.compile(pattern).fullmatch, vars(module))]:
         delattr(module, name)
+os.process_cpu_count = os.cpu_count  # As `os` defines it where there is no `sched_getaffinity`.
 sys.modules["uvloop"] = None  # It is installed only on Linux.
 """
 """A module that every interpreter of an environment has to import at its start.
