@@ -25,6 +25,7 @@ _GENERIC_NAMES = {
     "tuple": "tuple",
 }
 _JSON_TYPES = (str, int, float, bool, type(None))
+_ABSTRACT_MODULES = ("typing", "types", "collections.abc")
 
 
 def get_module_name(name: str) -> str:
@@ -80,16 +81,37 @@ def find_object(name: str, *, may_import: bool = True) -> Any:
 
 
 def find_aliased_type(annotation: Any) -> Any:
-    """Return the type that a `NewType` or a `type` alias stands for, with its arguments, or else `None`."""
+    """Return the type that a `NewType` or a `type` alias stands for, with its arguments, or else `None`.
+
+    Raises:
+        SerializationError: If the alias contains itself, and its values would need a conversion.
+    """
     alias = getattr(annotation, "__origin__", annotation)
     if type(alias).__name__ != "TypeAliasType":
         return getattr(annotation, "__supertype__", None)
     arguments = dict(zip(alias.__type_params__, getattr(annotation, "__args__", ())))  # noqa: B905 - Python 3.9
     value = alias.__value__
+    if alias in (parts := _list_type_parts(value, [])):
+        classes = (one for one in _list_type_parts(annotation, parts) if isinstance(one, type))
+        if all(one in (*_JSON_TYPES, list, dict, Any) or one.__module__ in _ABSTRACT_MODULES for one in classes):
+            return Any
+        raise SerializationError(f"{alias.__name__} contains itself, so it can be passed only from Python")
     used = () if isinstance(value, type) else getattr(value, "__parameters__", ())
     if arguments and used:
         return value[tuple(arguments.get(one, Any) for one in used)]
     return next((argument for one, argument in arguments.items() if one is value), value)
+
+
+def _list_type_parts(annotation: Any, found: list[Any]) -> list[Any]:
+    """Add an annotation to a list, with all types and aliases in it, and return that list."""
+    import typing
+
+    if annotation not in found:
+        found.append(annotation)
+        inner = [annotation.__value__] if type(annotation).__name__ == "TypeAliasType" else []
+        for part in (*inner, typing.get_origin(annotation), *typing.get_args(annotation)):
+            _list_type_parts(part, found)
+    return found
 
 
 def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each kind of annotation

@@ -24,13 +24,13 @@ def resolve(value: Any) -> Any:
     return value.resolve() if is_lazy(value) else value
 
 
-def peek(value: Any) -> Any:
+def peek(value: Any, _outer: tuple[int, ...] = ()) -> Any:
     """Do what `resolve` does, unless that would import a module."""
-    if is_lazy(value):
+    if is_lazy(value) and id(value) not in _outer:  # `lazy from . import x` in a package names its own variable.
         name = repr(value).split("'")[1]  # The placeholder has no attribute with its name.
         module, _, member = name.rpartition(".")
         members = vars(sys.modules[module]) if module in sys.modules else {}
         with suppress(ImportError):
-            if name in sys.modules or (member in members and not is_lazy(peek(members[member]))):
+            if name in sys.modules or (member in members and not is_lazy(peek(members[member], (*_outer, id(value))))):
                 return value.resolve()
     return value

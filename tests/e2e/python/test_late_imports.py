@@ -78,3 +78,13 @@ def test_lazy_library_is_not_imported_ahead_of_its_use(server, tmp_path):
     flow = FLOW.format(imports="import sys\nlazy import wave", task="return int('wave' in sys.modules)", before="")
     (tmp_path / "flow.py").write_text(flow)
     assert "Returned: 0" in run(server, tmp_path, "-p", "n=0")
+
+
+@needs_lazy_imports
+def test_package_can_import_its_own_module_lazily(server, tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").write_text("lazy from . import settings")
+    (tmp_path / "shop/settings.py").write_text(SETTINGS)
+    (tmp_path / "flow.py").write_text(FLOW.format(imports="import shop", task="return shop.settings.LEVEL", before=""))
+    for level in "12":
+        assert f"Returned: {level}" in run(server, tmp_path, "-p", "n=0", SHOP_LEVEL=level)

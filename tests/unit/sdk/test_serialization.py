@@ -373,3 +373,12 @@ def test_generic_aliases_and_frozen_dictionaries_are_converted():
     )
     for annotation, value in names["cases"]:
         assert repr(convert(json.loads(json.dumps(to_plain_json(value))), describe_type(annotation))) == repr(value)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs `type`")
+def test_alias_that_contains_itself_is_plain_json_or_is_refused():
+    names = {}
+    exec("type Tree[T] = T | list[Tree[T]]\ntype Json = int | dict[str, Json]", names)
+    assert describe_type(names["Tree"][int]) is describe_type(names["Json"]) is None
+    with pytest.raises(SerializationError, match="Tree contains itself"):
+        describe_type(names["Tree"][dt.date])
