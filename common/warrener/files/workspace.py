@@ -690,7 +690,7 @@ class _OutputScan:
             path.stat()
         except OSError as error:
             if error.errno == errno.ELOOP:
-                self._reject(link.path, f"is a link to {link.target}, which leads back to it")
+                self._reject(link.path, f"is a link to {link.target}, which leads into a loop of links")
                 return
         if is_inner_link(link) and (name in self._outputs if self._plan.outputs else not self._sources.overlaps(name)):
             self._entries.append(link)
