@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 import structlog
-from hypothesis import settings
+from hypothesis import find, settings, strategies
 from hypothesis.internal.conjecture import providers
 
 from tests.support import sampling
@@ -77,7 +77,9 @@ def pytest_configure(config: pytest.Config) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft_limit, min(hard_limit, 8192)), hard_limit))
     sampling.is_lower_tier = config.getoption("tier") != "all"
     # Disable the deadline: the benchmarks measure speed, and a busy machine must not fail a property test.
-    settings.register_profile("warrener", deadline=None, database=None, max_examples=sampling.case_count(100))
+    # The parent is named because Hypothesis would choose another one where the variable CI is set.
+    parent = settings.get_profile("default")
+    settings.register_profile("warrener", parent, deadline=None, database=None, max_examples=sampling.case_count(100))
     settings.load_profile("warrener")
     if sampling.is_lower_tier:
         # Hypothesis would parse every module of the checkout in search of constants. It has no setting for this.
@@ -112,6 +114,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish() -> None:
     """Freeze existing objects, so that the garbage collector does not rescan all modules and thousands of tests."""
+    # At its first use, Hypothesis asks the collector who refers to its generator, and frozen objects would not count.
+    find(strategies.none(), lambda _: True)
     gc.freeze()
     gc.enable()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
