@@ -31,7 +31,7 @@ from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.terminal import Terminal, wait_until_ready
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.core.system import get_host_name
+from warrener.core.system.host import get_host_name
 from warrener.db import migrations
 
 RELEASES = Path(__file__).with_name("releases")

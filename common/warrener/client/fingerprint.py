@@ -17,7 +17,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from warrener.core import system
+from warrener.core.system.process_settings import read_process_context
 
 _IGNORED_VARIABLES = re.compile(
     r"_|PWD|OLDPWD|SHLVL|COLUMNS|LINES|WINDOWID|TERM(_\w+)?|TMUX_PANE|\w+_TTY|SSH_CLIENT|SSH_CONNECTION|XDG_SESSION_ID"
@@ -42,7 +42,7 @@ def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> s
     files += [f"{environment.get('HOME')}/{name}" for name in _CREDENTIAL_FILES]
     versions = [*map(_get_file_version, files), *list_installation_times()]
     settings = [item for item in variables if item[0].startswith((*_FILE_VARIABLES, "SSH_AUTH_SOCK"))]
-    parts = (sys.executable, arguments, settings, versions), (variables, system.read_process_context())
+    parts = (sys.executable, arguments, settings, versions), (variables, read_process_context())
     return ":".join(hashlib.sha256(ascii(part).encode()).hexdigest()[:32] for part in parts)
 
 

@@ -33,8 +33,9 @@ from pathlib import Path
 from typing import Any, Literal
 
 from warrener.config.config_file import CONFIG_FILE, list_search_directories
-from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
+from warrener.core.system.host import get_host_name
+from warrener.core.system.sockets import get_peer_user, send_without_signal
 from warrener.fs.ignore_file import create_ignore_file
 
 STATE_DIR_NAME = ".warrener"
@@ -177,7 +178,7 @@ class ControlConnection:
     def send(self, **message: Any) -> None:
         """Send a message. If the other end has gone, the next `receive` reports that."""
         with suppress(OSError):
-            system.send_without_signal(self.socket, json.dumps(message).encode() + b"\n")
+            send_without_signal(self.socket, json.dumps(message).encode() + b"\n")
 
     def receive(self, flags: int = 0) -> list[dict[str, Any]] | None:
         """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""
@@ -335,7 +336,7 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
     while True:
         with explain_os_errors(state):
             is_locked, record, age_s = _inspect_lock(state)
-        if record and record.host != system.get_host_name() and (is_locked or age_s < _STALE_AFTER_S):
+        if record and record.host != get_host_name() and (is_locked or age_s < _STALE_AFTER_S):
             if record.mode == "embedded" and _stop_unreachable_server(state, record):
                 deadline_s = time.monotonic() + _DYING_TIMEOUT_S
                 continue
@@ -396,7 +397,7 @@ def connect_to_control_socket(record: ServerRecord) -> ControlConnection:
     connection = ControlConnection(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
     connection.socket.connect(str(Path(record.socket_dir, CONTROL_SOCKET)))
     connection.socket.settimeout(_REPLY_TIMEOUT_S)
-    uid = system.get_peer_user(connection.socket)
+    uid = get_peer_user(connection.socket)
     if os.geteuid() not in (0, uid) or Path(record.socket_dir).lstat().st_uid != uid:
         raise PermissionError(errno.EACCES, "the socket belongs to another user")
     return connection
@@ -428,7 +429,7 @@ def claim_server(state: Path, mode: ServerMode, fingerprint: str = "") -> Server
         if previous := _read_record(lock_fd):
             _remove_socket_dir(previous)
         record = ServerRecord(
-            mode, system.get_host_name(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino, fingerprint
+            mode, get_host_name(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino, fingerprint
         )
         undo.callback(_remove_socket_dir, record)
         listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))

@@ -15,9 +15,9 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from warrener.config.transport_security import check_url
-from warrener.core import system
 from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.sizes import parse_size
+from warrener.core.system.host import get_host_name
 from warrener.scheduling.retries import PositiveDuration
 
 Preset = Literal["laptop", "lab", "fleet"]
@@ -86,7 +86,7 @@ def _normalize_host(name: str) -> str:
 
 
 def _get_default_host() -> str:
-    return _normalize_host(_normalize_host(system.get_host_name())[:40])
+    return _normalize_host(_normalize_host(get_host_name())[:40])
 
 
 class CommonSettings(BaseModel):

@@ -32,13 +32,13 @@ from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalNam
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
-from warrener.core import system
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.pilots import PilotConfig
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.shell_and_paths import split_stage_roots
 from warrener.core.sizes import parse_size
+from warrener.core.system.host import count_cpus
 from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
@@ -61,7 +61,7 @@ class WorkerSettings(CommonSettings):
     Two running workers may share a name only if their jobs run on another host or in a batch system. One of them is
     then active, and the other is a standby.
     """
-    slots: int = Field(default_factory=lambda: max(2, system.count_cpus()), ge=1, le=100_000)
+    slots: int = Field(default_factory=lambda: max(2, count_cpus()), ge=1, le=100_000)
     """The number of slots, which determines how many tasks the worker runs concurrently.
 
     More slots use the host better when tasks spend their time waiting, but too many make the host swap.

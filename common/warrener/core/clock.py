@@ -13,9 +13,9 @@ from typing import Protocol
 
 import structlog
 
-from warrener.core import system
 from warrener.core.backoff import Backoff
 from warrener.core.errors import StoreUnavailableError
+from warrener.core.system.host import get_uptime_s
 
 log = structlog.get_logger(__name__)
 
@@ -51,7 +51,7 @@ class SystemClock:
         return self._wall_start + timedelta(seconds=time.monotonic() - self._monotonic_start)
 
     def uptime_s(self) -> float:
-        return system.get_uptime_s()
+        return get_uptime_s()
 
 
 class DatabaseSyncedClock:

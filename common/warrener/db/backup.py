@@ -19,8 +19,8 @@ from pathlib import Path
 
 from sqlalchemy import Connection, func, select, text
 
-from warrener.core import system
 from warrener.core.errors import InvalidRequestError
+from warrener.core.system.processes import has_file_open, list_pids
 from warrener.db import migrations
 from warrener.db.postgresql_dumps import load_dump, verify_dump, write_dump
 from warrener.db.sqlite import copy_database
@@ -176,7 +176,7 @@ def _find_processes_using(path: Path) -> Iterator[int]:
     if not path.exists():
         return
     file_stat = path.stat()
-    yield from (pid for pid in system.list_pids() if system.has_file_open(pid, file_stat))
+    yield from (pid for pid in list_pids() if has_file_open(pid, file_stat))
 
 
 # PostgreSQL

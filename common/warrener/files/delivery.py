@@ -24,9 +24,9 @@ from datetime import UTC, datetime
 from itertools import filterfalse, product, takewhile
 from pathlib import Path
 
-from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import get_creation_key
+from warrener.core.system.files import O_SEARCH, sync_filesystem
 from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
@@ -198,14 +198,14 @@ class Delivery:
             for number, entry in enumerate(changes):
                 self._create(entry, str(number), temporary)
             self._save()
-            system.sync_filesystem(temporary)
+            sync_filesystem(temporary)
             for name in plan.stale:
                 self._remove(name, is_orphan=name in plan.orphans)
             self.close()
             self._real_dirs = {"": self._directory}  # A directory may have been removed under another spelling.
             for number, entry in enumerate(changes):
                 self._install(entry, str(number), temporary)
-            system.sync_filesystem(temporary)
+            sync_filesystem(temporary)
 
     @contextmanager
     def _open_temporary_dir(self, parent: int) -> Iterator[int]:
@@ -247,7 +247,7 @@ class Delivery:
             if os.fstat(dir_fd).st_dev != os.fstat(temporary_fd).st_dev:  # A link or a mount leads elsewhere.
                 temporary_fd = stack.enter_context(self._open_temporary_dir(dir_fd))
                 self._create(entry, temporary_name, temporary_fd)
-                system.sync_filesystem(temporary_fd)
+                sync_filesystem(temporary_fd)
             set_group(temporary_name, get_group(os.fstat(dir_fd)), temporary_fd)
             found = self._inspect(entry.path)
             new = os.lstat(temporary_name, dir_fd=temporary_fd)
@@ -462,9 +462,9 @@ def _open_path(directory: Path, *, create: bool = False) -> Descriptor:
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
     root, *names = directory.parts
     try:
-        current = Descriptor(os.open(root, flags | system.O_SEARCH if names else flags))
+        current = Descriptor(os.open(root, flags | O_SEARCH if names else flags))
         for depth, name in enumerate(names, start=1):
-            mode = flags if depth == len(names) else flags | system.O_SEARCH
+            mode = flags if depth == len(names) else flags | O_SEARCH
             with current as parent:
                 if create and not os.access(name, os.F_OK, dir_fd=parent):
                     with suppress(FileExistsError):

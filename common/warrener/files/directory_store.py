@@ -29,7 +29,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
-from warrener.core.system import try_copy_range, try_reflink
+from warrener.core.system.files import try_copy_range, try_reflink
 from warrener.files.digests import MIN_REMEMBERED_BYTES, DigestCache, get_signature, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
 from warrener.fs.cancellation import raise_if_cancelled

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from warrener.core import system
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.sizes import format_size
+from warrener.core.system.files import measure_disk
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import Entry
 from warrener.fs.cancellation import raise_if_cancelled
@@ -32,14 +32,14 @@ _being_filled: set[str] = set()
 
 def get_usable_bytes(directory: Path) -> int:
     """Return how much may still be written to an existing directory's disk, without using its reserve. This blocks."""
-    _, free_bytes, reserve_bytes = system.measure_disk(directory)
+    _, free_bytes, reserve_bytes = measure_disk(directory)
     return max(0, free_bytes - reserve_bytes)
 
 
 def check_reserve(directory: Path) -> None:
     """Raise `DiskFullError` if half of the reserve of a directory's disk is used up. This blocks."""
     with suppress(FileNotFoundError):
-        _, free_bytes, reserve_bytes = system.measure_disk(directory)
+        _, free_bytes, reserve_bytes = measure_disk(directory)
         if free_bytes < reserve_bytes // 2:
             raise DiskFullError(
                 f"{directory} has only {format_size(free_bytes)} free, and no job starts below "

@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.core.system import try_reflink
+from warrener.core.system.files import try_reflink
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents

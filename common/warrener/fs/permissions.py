@@ -15,7 +15,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple
 
-from warrener.core import system
+from warrener.core.system import process_settings
+from warrener.core.system.files import get_new_file_group
 
 UNCHANGED_GROUP = -1
 """The group ID with which `chown` leaves the group as it is."""
@@ -44,7 +45,7 @@ def use_permissions(permissions: FilePermissions | None) -> Iterator[None]:
 def get_umask() -> int:
     """Return the umask of the current command, or else that of the process."""
     permissions = _current.get()
-    return system.get_umask() if permissions is None else permissions.umask
+    return process_settings.get_umask() if permissions is None else permissions.umask
 
 
 def get_group(directory: os.stat_result) -> int:
@@ -52,7 +53,7 @@ def get_group(directory: os.stat_result) -> int:
     permissions = _current.get()
     if permissions is None or permissions.group == UNCHANGED_GROUP:
         return UNCHANGED_GROUP
-    return system.get_new_file_group(directory, permissions.group)
+    return get_new_file_group(directory, permissions.group)
 
 
 def restrict_mode(mode: int) -> int:
@@ -84,7 +85,9 @@ def apply_permissions(descriptor: int, mode: int, parent_fd: int) -> None:
         return
     with suppress(OSError):  # This process may not be in the group.
         os.fchown(descriptor, -1, get_group(os.fstat(parent_fd)))
-    if permissions.umask != system.get_umask():  # Otherwise the mode is right, even if a default ACL has chosen it.
+    if (
+        permissions.umask != process_settings.get_umask()
+    ):  # Otherwise the mode is right, even if a default ACL has chosen it.
         with suppress(OSError):  # Some file systems have no permissions.
             os.fchmod(descriptor, os.fstat(descriptor).st_mode & stat.S_ISGID | mode & ~permissions.umask)
 

@@ -23,7 +23,7 @@ from io import BufferedReader, BufferedWriter, FileIO
 from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
-from warrener.core import system
+from warrener.core.system.files import O_SEARCH
 from warrener.core.text import decode_text
 from warrener.fs.permissions import create_directory
 
@@ -125,7 +125,7 @@ def open_resolved_fd(path: Path | str) -> Descriptor:
     This keeps a check of a resolved path valid even if someone replaces one of its directories.
     """
     *parts, name = os.fspath(path).split("/")
-    flags = _DIRECTORY_FLAGS | system.O_SEARCH
+    flags = _DIRECTORY_FLAGS | O_SEARCH
     descriptors = list[int]()
     try:
         dir_fd = None

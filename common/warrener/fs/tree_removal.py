@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from warrener.core import system
+from warrener.core.system.files import chmod_directory
 from warrener.fs.safe_io import Descriptor, open_directory
 
 TRASH_PREFIX: Final = ".trash-"
@@ -183,5 +183,5 @@ def _open_for_removal(parent_fd: int, name: str) -> Descriptor:
     """Give the owner full permissions on a directory, and open it. Raises `OSError` for a symlink."""
     if os.lstat(name, dir_fd=parent_fd).st_mode & _OWNER_RWX != _OWNER_RWX:
         with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
-            system.chmod_directory(name, _OWNER_RWX, parent_fd)
+            chmod_directory(name, _OWNER_RWX, parent_fd)
     return open_directory(name, parent_fd=parent_fd)

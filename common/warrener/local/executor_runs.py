@@ -34,8 +34,8 @@ from typing import Any, Literal, TypeVar
 from warrener.api.tasks import TaskView
 from warrener.client.caller_key import get_caller_key
 from warrener.client.sync_client import Client
-from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError, UnavailableError, WarrenerError
+from warrener.core.system.host import count_cpus
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import ValidationProblem, format_path
@@ -183,7 +183,7 @@ class ExecutorRun:
             self._sender = ValueSender(connection, self._client.get_status(self.id, tasks=False).project)
             self._stack = stack.pop_all()
         is_local = is_own_server and connection.target == LOCAL_TARGET
-        self.parallelism = max_workers or (system.count_cpus() if is_local else _REMOTE_PARALLELISM)
+        self.parallelism = max_workers or (count_cpus() if is_local else _REMOTE_PARALLELISM)
         self._max_workers = max_workers
         self._lock = threading.RLock()
         self._name_counts = Counter[str]()

@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from warrener.core import system
 from warrener.core.ids import RunId
+from warrener.core.system.files import measure_disk
 from warrener.files.manifest import Manifest
 from warrener.files.run_directory import (
     BACKUPS_DIR,
@@ -139,7 +139,7 @@ def measure_site(site: SiteLayout, project: str, runs: Collection[str], *, has_s
         shared = [path for path in _list_environments(site) if not own_runs.isdisjoint(list_uses(path))]
         store = open_store(site, project)
         shared += [site.code_dir / project, store.incoming_dir, *store.list_linked_copies()]
-    disk_bytes = system.measure_disk(site.root)[0] if site.root.exists() else 0
+    disk_bytes = measure_disk(site.root)[0] if site.root.exists() else 0
     return SiteUsage(bytes_by_run, _measure_paths(shared).size_bytes, disk_bytes)
 
 

@@ -25,8 +25,9 @@ from importlib.machinery import SourceFileLoader
 from importlib.util import decode_source
 from pathlib import Path
 
-from warrener.core import system
 from warrener.core.errors import InvalidRequestError
+from warrener.core.system.host import get_uptime_s
+from warrener.core.system.processes import ProcessStatus
 from warrener.fs.python_imports import LocalModule, ModuleLocator, find_modules
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.imported_files import FILES, ImportedModule, read_file
@@ -193,7 +194,7 @@ def _find_missing(source: bytes, codes: tuple[types.CodeType, ...]) -> types.Cod
 
 def _get_process_start_s() -> float:
     """Return a Unix time shortly before this process started."""
-    age_s = system.get_uptime_s() - system.ProcessStatus(os.getpid()).started_s
+    age_s = get_uptime_s() - ProcessStatus(os.getpid()).started_s
     return time.time() - age_s - _CLOCK_SKEW_S
 
 

@@ -27,9 +27,9 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
+from warrener.core.system.host import get_host_name
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.code_versions import CodeVersion
@@ -172,7 +172,7 @@ class FunctionPackage:
             catalog["fingerprints"] = self._list_earlier_fingerprints()
             catalog["top_level"] = self._earlier_fingerprints.for_top_levels()
         files[CATALOG_FILE] = json.dumps(catalog, sort_keys=True).encode()
-        upload = Upload.from_contents(files, python=f"{system.get_host_name()}:{python}")
+        upload = Upload.from_contents(files, python=f"{get_host_name()}:{python}")
         return replace(upload, left_out=self._left_out)
 
     def _list_earlier_fingerprints(self) -> dict[str, str]:

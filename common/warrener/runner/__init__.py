@@ -2,7 +2,7 @@
 
 On compute nodes it is started through `__main__.py`. On the worker's host it is forked by `fork_server.py`, which lets
 it run one attempt after another. It outlives its worker and there is one for every running job, so it must stay small:
-`job.py` and what that imports use only `core/system.py` from warrener, and little of the standard library.
+`job.py` and what that imports use only `core/system/` from warrener, and little of the standard library.
 
 **Files.** The worker and the runner communicate through files in the attempt directory, each of which is replaced by an
 atomic rename. The command runs as the same user and could tamper with them, so they are opened without following
@@ -28,9 +28,9 @@ written after the job's result file has been synced.
 
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
-the kernel kills the command and its process group (see `system.open_kill_pipe`), and whoever is waiting for the attempt
-kills the remaining processes. They are recognized by an inherited marker (see `system.set_process_marker`). macOS
-has no subreapers, so the runner searches for the command's processes there (see `system.track_orphans`).
+the kernel kills the command and its process group (see `open_kill_pipe`), and whoever is waiting for the attempt
+kills the remaining processes. They are recognized by an inherited marker (see `set_process_marker`). macOS
+has no subreapers, so the runner searches for the command's processes there (see `track_orphans`).
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
 these steps in order, and a stop request or a lost lease ends all of them. When a step ends, all of its processes

@@ -6,7 +6,8 @@ import os
 import signal
 import time
 
-from warrener.core import system
+from warrener.core.system.memory import find_memory_cgroup
+from warrener.core.system.processes import ProcessStatus, list_descendants
 from warrener.runner.job import JobRunner
 from warrener.runner.output import JobOutputRecorder
 from warrener.runner.processes import RECEIVED_SIGNALS
@@ -176,7 +177,7 @@ class PilotJobRunner(BatchJobRunner):
         self._enter_batch_job()
         self._preemption = preemption
         self._pilot_usage = ResourceUsageMonitor({})
-        if "/step_batch" in system.find_memory_cgroup(os.getpid()):
+        if "/step_batch" in find_memory_cgroup(os.getpid()):
             self._pilot_usage.include_container()  # With cgroup v1, the job's cgroup does not count the kills in it.
         self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
         self.run()
@@ -192,7 +193,7 @@ class PilotJobRunner(BatchJobRunner):
             return
         self._next_srun_check = now + BATCH_POLL_S / 2
         if self._preemption and self._preemption.may_have_steps():
-            self._has_run_srun = any(system.ProcessStatus(pid).name == "srun" for pid in system.list_descendants())
+            self._has_run_srun = any(ProcessStatus(pid).name == "srun" for pid in list_descendants())
 
     def _examine_end(self) -> None:
         if self._preemption and self._preemption.may_have_steps():

@@ -35,7 +35,17 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.core import system
+from warrener.core.system.memory import find_memory_cgroup, read_peak_resident_bytes
+from warrener.core.system.processes import (
+    ProcessStatus,
+    is_running,
+    list_descendants,
+    list_pids,
+    read_arguments,
+    read_io_bytes,
+    read_user,
+)
+from warrener.core.system.supervision import open_kill_pipe, set_kill_pipe_owner, set_subreaper
 from warrener.runner.files import read_text
 from warrener.runner.job import LEFTOVER_GRACE_S, JobRunner
 from warrener.runner.processes import KILL_TIMEOUT_S, select_signal_receivers, send_signal
@@ -96,8 +106,8 @@ class ContainerUsageMonitor(ResourceUsageMonitor):
         self._shell = shell
         self._started = time.monotonic()
         self._next = self._started
-        group = system.find_memory_cgroup(shell)
-        if re.search(r"[0-9a-f]{64}", group) and group != system.find_memory_cgroup(os.getpid()):
+        group = find_memory_cgroup(shell)
+        if re.search(r"[0-9a-f]{64}", group) and group != find_memory_cgroup(os.getpid()):
             self._groups = [group]
         elif Path(group) not in map(Path, self._own_groups):
             self._groups = []
@@ -105,8 +115,8 @@ class ContainerUsageMonitor(ResourceUsageMonitor):
     def detach(self) -> None:
         """Read the container's final counters, which disappear with its shell."""
         self.check_out_of_memory()
-        self._cpu_s += system.ProcessStatus(self._shell).cpu_s
-        read_bytes, written_bytes = system.read_io_bytes(self._shell)
+        self._cpu_s += ProcessStatus(self._shell).cpu_s
+        read_bytes, written_bytes = read_io_bytes(self._shell)
         self._read_bytes += read_bytes
         self._written_bytes += written_bytes
         self._shell = 0
@@ -116,12 +126,12 @@ class ContainerUsageMonitor(ResourceUsageMonitor):
         """Ignore the client."""
 
     def _list_processes(self) -> list[int]:
-        return [self._shell, *system.list_descendants(self._shell)]
+        return [self._shell, *list_descendants(self._shell)]
 
     def _measure_memory_bytes(self) -> int:
         if not self._shell:
             return 0
-        self._peak_bytes = max(self._peak_bytes, *map(system.read_peak_resident_bytes, self._list_processes()))
+        self._peak_bytes = max(self._peak_bytes, *map(read_peak_resident_bytes, self._list_processes()))
         return super()._measure_memory_bytes()
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
@@ -305,18 +315,18 @@ class Container:
         self.is_ready = True
         self._send_to_cleanup(b"started\n")
         argv = [b"/bin/sh", b"-s", self.name.encode()]
-        for pid in system.list_pids():
+        for pid in list_pids():
             with suppress(OSError):
-                if system.read_arguments(pid) == argv and system.read_user(pid) == os.getuid():
+                if read_arguments(pid) == argv and read_user(pid) == os.getuid():
                     self.shell = pid
-                    self._shell_start_time = system.ProcessStatus(pid).start_time
-                    self._kill_pipe = system.open_kill_pipe()
-                    system.set_kill_pipe_owner(self._kill_pipe, self.shell)
+                    self._shell_start_time = ProcessStatus(pid).start_time
+                    self._kill_pipe = open_kill_pipe()
+                    set_kill_pipe_owner(self._kill_pipe, self.shell)
                     return
 
     def list_processes(self) -> list[int]:
         """List the job's processes, beginning with its command."""
-        return system.list_descendants(self.shell) if self._is_alive() else []
+        return list_descendants(self.shell) if self._is_alive() else []
 
     def close_stdin(self) -> None:
         """End the script, which makes the shell exit."""
@@ -351,7 +361,7 @@ class Container:
             self._cleanup.stdin.write(line)
 
     def _is_alive(self) -> bool:
-        return system.is_running(self.shell, self._shell_start_time)
+        return is_running(self.shell, self._shell_start_time)
 
 
 class ContainerJobRunner(JobRunner):
@@ -392,13 +402,13 @@ class ContainerJobRunner(JobRunner):
     def _create_process(self, out: int, err: int) -> None:
         self._start_error = None
         # The cleanup shell has to outlive the step. So do Podman's helpers, one of which all containers share.
-        system.set_subreaper(enabled=False)
+        set_subreaper(enabled=False)
         try:
             self._container = container = Container(self._engine, self._get_client_env())
         except OSError as error:
             self._error = f"cannot create the container's temporary directory: {error}; free space there, or set TMPDIR"
             return
-        system.set_subreaper(enabled=self._engine.is_apptainer)
+        set_subreaper(enabled=self._engine.is_apptainer)
         try:
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
             if self._is_batch_job and (allocated := self._env.get(b"SLURM_JOB_GPUS")):  # Options can request them too.

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-from warrener.core import system
+from warrener.core.system.files import close_descriptors
+from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.runner.files import claim_attempt, read_secrets, read_spec
 from warrener.runner.job import JobRunner
 from warrener.runner.processes import notify_worker, redirect_to_null, set_up_process
@@ -30,7 +31,7 @@ def create_runner(
         from warrener.runner.sandbox import SandboxJobRunner as isolation  # noqa: N813
     else:
         runner = base(spec, secrets, wakeup)
-        runner.spawns = is_reused and system.SUPPORTS_FORK_SERVERS
+        runner.spawns = is_reused and SUPPORTS_FORK_SERVERS
         return runner
     combined: type[Runner] = type(isolation.__name__, (isolation, base), {})
     return combined(spec, secrets, wakeup)
@@ -48,7 +49,7 @@ def run_batch_script(directory: str, *options: str) -> None:
     from warrener.runner.batch import BatchJobRunner
 
     os.chdir(directory)
-    system.close_descriptors(3)
+    close_descriptors(3)
     secrets = read_secrets(0)
     wakeup = set_up_process()
     if record := claim_attempt():

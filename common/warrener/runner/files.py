@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 
-from warrener.core import system
+from warrener.core.system.files import link_open_file, open_unnamed_file
+from warrener.core.system.host import BOOT_ID
+from warrener.core.system.processes import ProcessStatus
 
 CHUNK_BYTES = 64 * 1024
 SMALL_BYTES = 64 * 1024
@@ -111,7 +113,7 @@ def reserve_space() -> int:
     """Open an unnamed file with space for the exit report. Returns -1 if the disk is full or does not support it."""
     file = -1
     try:
-        file = system.open_unnamed_file(".")
+        file = open_unnamed_file(".")
         write_all(file, bytes(END_BYTES))
     except OSError:
         if file >= 0:
@@ -134,7 +136,7 @@ def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
         if sync:
             os.fsync(file)
         remove_file(name)
-        system.link_open_file(file, name, dir_fd)
+        link_open_file(file, name, dir_fd)
         if sync:
             os.fsync(dir_fd)
     except OSError:
@@ -165,7 +167,7 @@ def claim_attempt() -> str:
         return ""
     pid = os.getpid()
     temp_name = f".runner.{os.urandom(8).hex()}"
-    record = f"{pid} {system.ProcessStatus(pid).start_time} {system.BOOT_ID}\n"
+    record = f"{pid} {ProcessStatus(pid).start_time} {BOOT_ID}\n"
     file = create_file(temp_name)
     try:
         write_all(file, record.encode())

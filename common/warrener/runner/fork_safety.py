@@ -25,7 +25,9 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any
 
-from warrener.core import system
+from warrener.core.system.memory import list_shared_mappings
+from warrener.core.system.process_settings import get_umask, read_inherited_settings
+from warrener.core.system.processes import list_descendants, list_thread_names
 from warrener.runner.processes import redirect_to_null
 from warrener.sdk.audit_events import (
     CHANGE_EVENTS,
@@ -62,7 +64,7 @@ class ProcessSnapshot:
         if not _exits_without_effects(is_users_file):
             return "an exit handler"
         # Only now are the threads gone that a library stops for each fork, as NumPy does.
-        threads = [name for name in system.list_thread_names() if name not in _HARMLESS_THREADS]
+        threads = [name for name in list_thread_names() if name not in _HARMLESS_THREADS]
         return "a thread" if len(threads) > 1 else ""
 
 
@@ -75,10 +77,10 @@ def _read_properties() -> dict[str, object]:
     timers = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
     return {
         "an open file or connection": descriptors,
-        "shared memory": system.list_shared_mappings(),
-        "a child process": system.list_descendants(),
+        "shared memory": list_shared_mappings(),
+        "a child process": list_descendants(),
         "a timer": [signal.getitimer(timer) for timer in timers],
-        "other process settings": [system.get_umask(), *system.read_inherited_settings()],
+        "other process settings": [get_umask(), *read_inherited_settings()],
         "patched system calls": [os.fork, os.read, os.close, select.poll, select.select, signal.signal, time.monotonic,
                                  time.sleep, socket.socket],
     }  # fmt: skip

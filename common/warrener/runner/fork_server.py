@@ -20,7 +20,7 @@ A request for the directory `NO_ATTEMPT` ends after the first step, with `DONE`.
 once their reports are safe. The server and idle runners exit when the worker closes their sockets.
 
 The sockets are streams. A read never continues past a descriptor, which separates the requests. Each reply is a line.
-Without `system.SUPPORTS_FORK_SERVERS`, the worker starts each runner with `--runner`, and its socket as standard input.
+Without `SUPPORTS_FORK_SERVERS`, the worker starts each runner with `--runner`, and its socket as standard input.
 
 A runner takes another attempt only if the last one cannot affect it. It exits without its last reply if
 
@@ -45,7 +45,8 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from warrener.core import system
+from warrener.core.system.files import close_descriptors
+from warrener.core.system.process_settings import read_inherited_settings, set_process_title
 from warrener.runner.factory import can_run_another, create_runner
 from warrener.runner.files import CHUNK_BYTES, claim_attempt, read_bytes, read_spec
 from warrener.runner.host_limits import HostLimits
@@ -102,7 +103,7 @@ def _detach(worker_fd: int, handle: Callable[[socket.socket], object]) -> None:
         os.setsid()
         os.dup2(worker_fd, WORKER_FD)
         os.set_inheritable(WORKER_FD, False)
-        system.close_descriptors(WORKER_FD + 1)
+        close_descriptors(WORKER_FD + 1)
         redirect_to_null(0, 1, 2)
         handle(socket.socket(fileno=WORKER_FD))
     finally:
@@ -112,16 +113,16 @@ def _detach(worker_fd: int, handle: Callable[[socket.socket], object]) -> None:
 def run_attempts(worker: socket.socket, is_current: Callable[[], bool]) -> None:
     """Run one attempt after another, for as long as this process can be reused."""
     wakeup = set_up_process()
-    settings = system.read_inherited_settings()
+    settings = read_inherited_settings()
     while (request := receive(worker)) and is_current() and (reply := _handle_request(*request, wakeup)):
         os.chdir("/")  # This must precede the check for signals. See `attempt_dir.pin_runner`.
         redirect_to_null(0)  # The command shared this open file, including its flags and locks.
         with suppress(BlockingIOError):
             os.read(wakeup, CHUNK_BYTES)
-        if system.read_inherited_settings() != settings or RECEIVED_SIGNALS - {signal.SIGCHLD}:
+        if read_inherited_settings() != settings or RECEIVED_SIGNALS - {signal.SIGCHLD}:
             return
         notify_worker(WORKER_FD, reply)
-        system.set_process_title(b"runner (idle)")
+        set_process_title(b"runner (idle)")
         readable = select.select([WORKER_FD, wakeup], [], [], IDLE_TIMEOUT_S)[0]
         # If a signal and a request arrive before this process is scheduled, `select` reports only the request.
         if readable != [WORKER_FD] or RECEIVED_SIGNALS - {signal.SIGCHLD}:
@@ -141,7 +142,7 @@ def _handle_request(directory: bytes, request_fd: int, wakeup: int) -> str | Non
         return None  # The worker has given up, and could not block the start without a directory.
     try:
         os.chdir(directory)
-        system.set_process_title(b"runner " + directory)
+        set_process_title(b"runner " + directory)
         if not (record := claim_attempt()):
             return None
         notify_worker(WORKER_FD, record)
@@ -191,7 +192,7 @@ def main(attempts: str, *options: str) -> None:
         if os.fork() == 0:  # The leader of a process group cannot start a session.
             _detach(0, lambda worker: run_attempts(worker, lambda: True))
         return
-    system.set_process_title(b"fork-server " + os.fsencode(attempts))
+    set_process_title(b"fork-server " + os.fsencode(attempts))
     gc.disable()
     for name in ("subprocess", *options):
         importlib.import_module(name)

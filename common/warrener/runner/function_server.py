@@ -29,7 +29,10 @@ from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Any, NoReturn
 
-from warrener.core import system
+from warrener.core.system.files import close_descriptors, flush_c_streams
+from warrener.core.system.process_settings import apply_process_settings, set_process_title
+from warrener.core.system.processes import list_descendants, list_files_open_for_writing
+from warrener.core.system.supervision import exit_with_parent, kill_group_on_hangup, set_subreaper
 from warrener.runner import fork_server
 from warrener.runner.fork_safety import ProcessSnapshot, watch_library_import
 from warrener.runner.job import JobRunner
@@ -85,7 +88,7 @@ class _Server:
             return
         reading, writing = os.pipe()
         if (child := os.fork()) == 0:
-            system.exit_with_parent()
+            exit_with_parent()
             try:
                 self._import_library(name)
                 os.write(writing, b".")
@@ -127,7 +130,7 @@ class _Server:
         self._hidden.enter_context(unwatched())
         JobRunner.run_in_place = staticmethod(self._run_job)
         os.chdir("/")
-        system.set_process_title(os.fsencode(f"fork-server {title}"))
+        set_process_title(os.fsencode(f"fork-server {title}"))
         freeze_process()
         notify_worker(worker.fileno(), READY)
         fork_server.serve(worker, idle_timeout_s, self._is_current, {IMPORT: self._serve_run})
@@ -140,16 +143,16 @@ class _Server:
         with worker.makefile("rb") as file:
             request = json.loads(file.readline())
         idle_timeout_s = None if request.pop("is_kept") else _IDLE_TIMEOUT_S
-        system.kill_group_on_hangup(worker.fileno(), enabled=True)  # An import may never end.
+        kill_group_on_hangup(worker.fileno(), enabled=True)  # An import may never end.
         self._restore_process()
-        system.set_subreaper(enabled=True)  # This shows the programs that the import starts and detaches.
+        set_subreaper(enabled=True)  # This shows the programs that the import starts and detaches.
         try:
             hazard = self._import_for_run(**request)
         except BaseException as error:  # noqa: BLE001 - a job reports the error
             hazard = type(error).__name__
-        system.kill_group_on_hangup(worker.fileno(), enabled=False)
+        kill_group_on_hangup(worker.fileno(), enabled=False)
         if not hazard:
-            system.set_subreaper(enabled=False)
+            set_subreaper(enabled=False)
             self.serve(worker, request["env"]["WARRENER_RUN"], idle_timeout_s)
             return
         notify_worker(worker.fileno(), f"{hazard}\n")
@@ -205,10 +208,10 @@ class _Server:
 
     def _run_job(self, attempt_env: Mapping[bytes, bytes]) -> NoReturn:
         """Run the job in the child of a runner, and exit."""
-        system.close_descriptors(3)
+        close_descriptors(3)
         os.environb.update(attempt_env)
         os.environ["PWD"] = os.getcwd()
-        system.set_process_title(b"python " + attempt_env.get(b"WARRENER_TASK", b""))
+        set_process_title(b"python " + attempt_env.get(b"WARRENER_TASK", b""))
         for number, text in enumerate(self._output, 1):
             if text:
                 os.write(number, text)
@@ -224,7 +227,7 @@ class _Server:
         finally:
             try:
                 finalize(self._release_users_modules)
-                system.flush_c_streams()
+                flush_c_streams()
             finally:
                 os._exit(code)
 
@@ -232,7 +235,7 @@ class _Server:
         """Let the collection finalize what a job has left in the user's modules. That is slow, and seldom due."""
         if self._call is None:
             return
-        has_files = len(system.list_files_open_for_writing(os.getpid())) > len(("stdin", "stdout", "stderr"))
+        has_files = len(list_files_open_for_writing(os.getpid())) > len(("stdin", "stdout", "stderr"))
         if has_files or any(map(_has_users_finalizer, classes)):
             for name in [name for name, module in sys.modules.items() if name != "__main__" and is_user_module(module)]:
                 del sys.modules[name]
@@ -252,7 +255,7 @@ def _has_users_finalizer(kind: type) -> bool:
 def _abandon_import(_message: str = "") -> NoReturn:
     """End a run server, and all that its import has started. Each job makes that import, and gets its errors."""
     with unwatched():
-        for pid in system.list_descendants():
+        for pid in list_descendants():
             send_signal(pid, signal.SIGKILL)
     os.killpg(0, signal.SIGKILL)
     os._exit(1)
@@ -278,8 +281,8 @@ def _get_version(path: str) -> int | None:
 def main() -> None:
     """Run a library server. Its standard input is the socket to the worker."""
     attempts, libraries, settings = json.loads(os.environ.pop("WARRENER_PRELOAD"))
-    system.apply_process_settings(settings)  # A library may count its cores.
-    system.close_descriptors(fork_server.WORKER_FD)
+    apply_process_settings(settings)  # A library may count its cores.
+    close_descriptors(fork_server.WORKER_FD)
     os.dup2(0, fork_server.WORKER_FD, inheritable=False)
     redirect_to_null(0)
     for name in _JOB_MODULES:

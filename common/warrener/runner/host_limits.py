@@ -3,7 +3,7 @@
 Each runner judges only its own job, so this needs neither the worker nor the broker, and works among any number of
 workers on one disk. The fork server imports this module, without the warrener package.
 
-**Disk.** Nothing is stopped while the disk's reserve (see `system.measure_disk`) is free, and a job's files are not
+**Disk.** Nothing is stopped while the disk's reserve (see `measure_disk`) is free, and a job's files are not
 even measured while twice the reserve is. Below the reserve, a job is stopped and its files are deleted
 
 1. at once, if it has written more than half of what is left since the disk became low; or
@@ -24,7 +24,9 @@ import stat
 import time
 from contextlib import suppress
 
-from warrener.core import system
+from warrener.core.system.files import measure_disk
+from warrener.core.system.memory import get_memory_limit_bytes
+from warrener.core.system.processes import count_threads, list_files_open_for_writing
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,7 +58,7 @@ class DiskLimit:
         self._device = started.st_dev
         self._started_ns = started.st_ctime_ns
         self._started = time.monotonic()
-        _, self._ample_bytes, reserve_bytes = system.measure_disk(".")
+        _, self._ample_bytes, reserve_bytes = measure_disk(".")
         self._ample_at = self._started  # When `_ample_bytes` were free, before the disk became low.
         self._baseline_bytes = 0 if self._ample_bytes < 2 * reserve_bytes else None
         self._suspected_at: float | None = None
@@ -70,7 +72,7 @@ class DiskLimit:
     def check(self) -> str:
         """Return why the job must be stopped, or an empty string."""
         now = time.monotonic()
-        size_bytes, free_bytes, reserve_bytes = system.measure_disk(".")
+        size_bytes, free_bytes, reserve_bytes = measure_disk(".")
         self.due_at = now + _get_disk_interval_s(free_bytes)
         if free_bytes >= 2 * reserve_bytes:
             self._ample_bytes = free_bytes
@@ -128,7 +130,7 @@ class DiskLimit:
         own = {file.st_ino: file for _, _, file in self._iter_own_files()}
         outside = {}
         for pid in self._list_processes() or ():
-            for file in filter(self._is_written, system.list_files_open_for_writing(pid)):
+            for file in filter(self._is_written, list_files_open_for_writing(pid)):
                 if file.st_nlink == 0:
                     own[file.st_ino] = file
                 elif file.st_ino not in own:
@@ -172,7 +174,7 @@ class ProcessLimit:
         cpu_s = time.process_time()
         pids = self._list_processes() or []
         # A fork bomb leaves this process little CPU time, so it does no more than necessary.
-        count = len(pids) if len(pids) > self.max_own else sum(map(system.count_threads, pids))
+        count = len(pids) if len(pids) > self.max_own else sum(map(count_threads, pids))
         self.due_at = time.monotonic() + PROCESS_INTERVAL_S + PAUSES_PER_CHECK * (time.process_time() - cpu_s)
         if count <= self.max_own:
             return ""
@@ -199,7 +201,7 @@ class HostLimits:
 
     def describe_memory_kill(self) -> str:
         """Return the error of a job that the kernel has killed because all jobs together had too much memory."""
-        limit = _format_megabytes(system.get_memory_limit_bytes())
+        limit = _format_megabytes(get_memory_limit_bytes())
         return (
             f"the job was killed because the jobs of its pool had used up their {limit} of memory; make it use less, "
             "declare what it needs in `resources`, or ask an administrator to raise the pool's `limits.memory`"

@@ -12,7 +12,17 @@ import select
 import signal
 import time
 
-from warrener.core import system
+from warrener.core.system.host import BOOT_ID, get_uptime_s
+from warrener.core.system.process_settings import apply_process_settings, set_idle_priority, set_oom_score
+from warrener.core.system.processes import has_orphans, list_descendants, track_orphans
+from warrener.core.system.supervision import (
+    SHUTDOWN_EXIT_CODES,
+    SHUTDOWN_WAIT_S,
+    exit_with_parent,
+    open_kill_pipe,
+    set_kill_pipe_owner,
+    set_process_marker,
+)
 from warrener.runner.files import (
     CHUNK_BYTES,
     is_purged,
@@ -244,9 +254,9 @@ class JobRunner:
 
     def _wait_for_shutdown_signal(self) -> bool:
         """Return whether this process has been signalled too. It waits only if the command's end suggests that."""
-        is_suspect = self._get_exit_code() in system.SHUTDOWN_EXIT_CODES
+        is_suspect = self._get_exit_code() in SHUTDOWN_EXIT_CODES
         signals = (signal.SIGTERM, signal.SIGHUP) if is_suspect else (signal.SIGTERM,)
-        until = time.monotonic() + system.SHUTDOWN_WAIT_S
+        until = time.monotonic() + SHUTDOWN_WAIT_S
         while is_suspect and RECEIVED_SIGNALS.isdisjoint(signals) and time.monotonic() < until:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
         return not RECEIVED_SIGNALS.isdisjoint(signals)
@@ -258,7 +268,7 @@ class JobRunner:
         if not (reason := read_text("stop")):
             self._stop_reason = ""
             self._error = EXTERNAL_STOP_MESSAGE
-        elif self._get_exit_code() in system.SHUTDOWN_EXIT_CODES:  # The worker was the first to react.
+        elif self._get_exit_code() in SHUTDOWN_EXIT_CODES:  # The worker was the first to react.
             self._stop_reason = reason
 
     def _detect_termination(self) -> None:
@@ -334,16 +344,16 @@ class JobRunner:
         program = find_program(self._argv[0], self._env)
         if not program.startswith(SYSTEM_PROGRAM_DIRS) or not self._has_lease():
             return False
-        kill_pipe = system.open_kill_pipe()
-        oom_score = system.set_oom_score(self._command_oom_score)
-        marker = system.set_process_marker(0, self._marker)
+        kill_pipe = open_kill_pipe()
+        oom_score = set_oom_score(self._command_oom_score)
+        marker = set_process_marker(0, self._marker)
         try:
             pid = spawn([program, *self._argv], self._env, self._directory, (out, err), self._process_settings)
             if pid:
-                system.set_kill_pipe_owner(kill_pipe, -pid)
+                set_kill_pipe_owner(kill_pipe, -pid)
         finally:
-            system.set_process_marker(0, marker)
-            system.set_oom_score(oom_score)
+            set_process_marker(0, marker)
+            set_oom_score(oom_score)
         if not pid:
             for end in kill_pipe:
                 os.close(end)
@@ -354,8 +364,8 @@ class JobRunner:
     def _create_process(self, out: int, err: int) -> None:
         """Start the current step's command, with the given descriptors as its stdout and stderr."""
         error_read_fd, error_write_fd = os.pipe()
-        self._kill_pipe = system.open_kill_pipe()
-        system.track_orphans(b"WARRENER_OUTPUT=" + self._env.get(b"WARRENER_OUTPUT", b""))
+        self._kill_pipe = open_kill_pipe()
+        track_orphans(b"WARRENER_OUTPUT=" + self._env.get(b"WARRENER_OUTPUT", b""))
         runner = os.getpid()
         # Block signals until the child has reset the runner's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
@@ -370,8 +380,8 @@ class JobRunner:
         step = b"start"
         try:
             os.setpgid(0, 0)
-            system.set_kill_pipe_owner(self._kill_pipe, -os.getpid())
-            system.exit_with_parent()
+            set_kill_pipe_owner(self._kill_pipe, -os.getpid())
+            exit_with_parent()
             if os.getppid() != runner:  # The runner died before that took effect.
                 os._exit(127)
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
@@ -379,18 +389,18 @@ class JobRunner:
             if self._ignores_sigterm:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            system.set_oom_score(self._command_oom_score)
-            system.set_process_marker(0, self._marker)
+            set_oom_score(self._command_oom_score)
+            set_process_marker(0, self._marker)
             os.dup2(out, 1)
             os.dup2(err, 2)
             step = b"cgroup"
             self._usage.enter_cgroups()
-            system.apply_process_settings(self._process_settings)
+            apply_process_settings(self._process_settings)
             if self._max_file_bytes:
                 set_rlimit(resource.RLIMIT_FSIZE, self._max_file_bytes)
             if self._limits and self._limits.processes:
                 set_rlimit(resource.RLIMIT_NPROC, self._limits.processes.max_total)
-                system.set_idle_priority()  # Otherwise many busy processes would starve the worker and this runner.
+                set_idle_priority()  # Otherwise many busy processes would starve the worker and this runner.
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
@@ -472,12 +482,12 @@ class JobRunner:
 
     def _has_lease(self) -> bool:
         is_lifted = self._is_leased and self._lease == float("inf")
-        if is_lifted or system.get_uptime_s() >= self._lease:
+        if is_lifted or get_uptime_s() >= self._lease:
             try:
                 self._lease = read_lease()
             except (ValueError, IndexError):
                 pass  # The file is damaged, so the lease counts as not extended.
-        return system.get_uptime_s() < self._lease
+        return get_uptime_s() < self._lease
 
     def _wait_for_lease(self) -> bool:
         """Suspend the job, and continue it when its lease is extended. Return False if it must be killed instead."""
@@ -518,7 +528,7 @@ class JobRunner:
         return None
 
     def list_job_processes(self) -> list[int] | None:
-        return system.list_descendants()
+        return list_descendants()
 
     def _check_deadlines(self, now: float) -> None:
         if self._check_limits():
@@ -561,7 +571,7 @@ class JobRunner:
             self._usage.get_next_sample_delay_s(time.monotonic()),
         )
         if self._status is None:
-            pause = min(pause, self._lease - system.get_uptime_s())
+            pause = min(pause, self._lease - get_uptime_s())
             for limit in self._limits or ():
                 pause = min(pause, limit.due_at - time.monotonic())
         if self._kill_at is not None:
@@ -591,7 +601,7 @@ class JobRunner:
     def _terminate(self, reason: str, grace_s: float) -> None:
         self._stop_reason = reason
         self._kill_at = time.monotonic() + grace_s
-        for pid in system.list_descendants() if self._command else []:
+        for pid in list_descendants() if self._command else []:
             send_signal(pid, signal.SIGTERM)
             send_signal(pid, signal.SIGCONT)
 
@@ -606,7 +616,7 @@ class JobRunner:
                     self._status = status
                     self._ended = time.monotonic()
         except ChildProcessError:
-            self._no_children = self._no_children or not system.has_orphans()
+            self._no_children = self._no_children or not has_orphans()
 
     def _kill_all(self) -> None:
         """Kill all descendants and wait until they have exited.
@@ -625,7 +635,7 @@ class JobRunner:
         deadline = time.monotonic() + KILL_TIMEOUT_S
         killed: set[int] = set()
         while not self._no_children:
-            pids = system.list_descendants()
+            pids = list_descendants()
             for group in {get_process_group(pid) for pid in pids} - {0, os.getpgrp()}:
                 send_signal(-group, signal.SIGKILL)
             for pid in pids:
@@ -689,7 +699,7 @@ class JobRunner:
     def _format_report(self, *, is_silent: bool = False) -> str:
         code = self._get_exit_code()
         parts = f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else ""
-        parts += f', "unsynced_in": "{system.BOOT_ID}"' if self.is_short else ""
+        parts += f', "unsynced_in": "{BOOT_ID}"' if self.is_short else ""
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
         return (
             f'{{"exit_code": {code}, "duration_s": {seconds:.3f}, '

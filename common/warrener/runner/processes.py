@@ -6,7 +6,9 @@ import os
 import resource
 import signal
 
-from warrener.core import system
+from warrener.core.system.process_settings import read_process_settings
+from warrener.core.system.processes import ProcessStatus, list_descendants
+from warrener.core.system.supervision import set_subreaper
 
 IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, signal.SIGHUP, signal.SIGINT)
@@ -19,7 +21,7 @@ NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if th
 def set_up_process() -> int:
     """Make this process a runner, and return the descriptor that becomes readable when a signal arrives."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    system.set_subreaper(enabled=True)
+    set_subreaper(enabled=True)
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.set_blocking(writing, False)
@@ -93,12 +95,12 @@ def spawn(
     """Start a command in its own process group, without copying this process. Return its PID, or 0 on failure.
 
     `argv` starts with the path of the program, which its own name follows.
-    The command inherits its `settings` (see `system.apply_process_settings`), so this process takes them for a moment.
+    The command inherits its `settings` (see `apply_process_settings`), so this process takes them for a moment.
     It fails if that could not be undone.
     """
     import subprocess
 
-    different = dict(setting.split("=") for setting in {*settings}.difference(system.read_process_settings()))
+    different = dict(setting.split("=") for setting in {*settings}.difference(read_process_settings()))
     umask = int(different.pop("umask", -1))
     own_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = tuple(map(int, different.pop("RLIMIT_NOFILE").split(","))) if "RLIMIT_NOFILE" in different else own_files
@@ -140,8 +142,8 @@ def select_signal_receivers(command: int, number: int) -> list[int]:
     receivers = []
     masking = []
     covered = set[int]()
-    for pid in (command, *system.list_descendants(command)):
-        status = system.ProcessStatus(pid)
+    for pid in (command, *list_descendants(command)):
+        status = ProcessStatus(pid)
         if status.parent in covered:
             covered.add(pid)
         # A shell has a handler for SIGINT even without a trap.

@@ -15,7 +15,8 @@ import signal
 import sys
 import time
 
-from warrener.core import system
+from warrener.core.system.files import open_input_pipe
+from warrener.core.system.processes import list_descendants
 from warrener.runner.files import parse_spec
 from warrener.runner.job import JobRunner
 from warrener.runner.processes import (
@@ -49,7 +50,7 @@ class SandboxJobRunner(JobRunner):
         if self._limits and self._limits.processes:
             # Since Linux 5.14, this counts only the sandbox's processes. The runner must be able to see an excess.
             records.append(b"max_processes=%d" % (self._limits.processes.max_own * 5 // 4))
-        self._request = system.open_input_pipe(b"\0".join([*records, b""]))
+        self._request = open_input_pipe(b"\0".join([*records, b""]))
         super()._create_process(out, err)
         os.close(self._request)
         os.close(self._status_end)
@@ -95,7 +96,7 @@ class SandboxJobRunner(JobRunner):
         return super()._read_exec_error() or failure
 
     def _signal_command(self, number: int) -> None:
-        for command in system.list_descendants(self._command)[1:2]:  # It is the oldest child of process 1.
+        for command in list_descendants(self._command)[1:2]:  # It is the oldest child of process 1.
             for pid in select_signal_receivers(command, number):
                 send_signal(pid, number)
 

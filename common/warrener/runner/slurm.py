@@ -8,7 +8,9 @@ import signal
 import sys
 import time
 
-from warrener.core import system
+from warrener.core.system.files import watch_opening
+from warrener.core.system.processes import ProcessStatus, list_pids, read_environment
+from warrener.core.system.supervision import has_process_marker
 from warrener.runner.files import read_bytes, split_pair
 from warrener.runner.output import FILE_BYTES
 from warrener.runner.processes import KILL_TIMEOUT_S, send_signal
@@ -35,7 +37,7 @@ class StepPreemptionDetector:
         if self.may_have_steps():
             if self._events is not None:
                 os.close(self._events)
-            self._events = system.watch_opening([os.fsencode(f"{path}/srun") for path in os.get_exec_path()])
+            self._events = watch_opening([os.fsencode(f"{path}/srun") for path in os.get_exec_path()])
 
     def may_have_steps(self) -> bool:
         return self._events is None or bool(select.select([self._events], [], [], 0)[0])
@@ -53,12 +55,12 @@ def kill_pilot_leftovers(output: bytes, marker: int = 0) -> None:
     """
 
     def is_leftover(pid: int) -> bool:
-        env = dict(map(split_pair, system.read_environment(pid)))
+        env = dict(map(split_pair, read_environment(pid)))
         is_step = b"SLURM_STEP_ID" in env and env.get(b"WARRENER_OUTPUT") == output
-        return (is_step or system.has_process_marker(pid, marker)) and system.ProcessStatus(pid).is_running
+        return (is_step or has_process_marker(pid, marker)) and ProcessStatus(pid).is_running
 
     deadline_s = time.monotonic() + KILL_TIMEOUT_S
-    while time.monotonic() < deadline_s and (left := list(filter(is_leftover, system.list_pids()))):
+    while time.monotonic() < deadline_s and (left := list(filter(is_leftover, list_pids()))):
         for pid in left:
             send_signal(pid, signal.SIGKILL)
 

@@ -6,7 +6,8 @@ import os
 import resource
 import time
 
-from warrener.core import system
+from warrener.core.system.memory import MAXRSS_UNIT_BYTES, find_memory_cgroup, measure_memory_bytes, read_resident_bytes
+from warrener.core.system.processes import list_descendants
 from warrener.runner.files import SMALL_BYTES, read_bytes
 
 MIN_SAMPLE_INTERVAL_S = 0.05
@@ -46,12 +47,12 @@ class ResourceUsageMonitor:
 
     def include_batch_job(self) -> None:
         """Also measure the cgroup in which Slurm keeps all steps of this job on this node, if there is one."""
-        job, is_in_step, _ = system.find_memory_cgroup(os.getpid()).rpartition("/step_batch")
+        job, is_in_step, _ = find_memory_cgroup(os.getpid()).rpartition("/step_batch")
         self._outer_groups = [job] if is_in_step else []
 
     def include_container(self) -> None:
         """Also measure the cgroup of the container or the pilot in which this process runs."""
-        roots = (system.find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
+        roots = (find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
         self._outer_groups = [root for root in roots if root and os.access(f"{root}/memory.stat", os.R_OK)][:1]
 
     def record_oom_kill(self) -> None:
@@ -67,7 +68,7 @@ class ResourceUsageMonitor:
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Count the usage of a process that has exited, which includes that of the children that it waited for."""
-        self._peak_bytes = max(self._peak_bytes, used.ru_maxrss * system.MAXRSS_UNIT_BYTES)
+        self._peak_bytes = max(self._peak_bytes, used.ru_maxrss * MAXRSS_UNIT_BYTES)
         self._cpu_s += used.ru_utime + used.ru_stime
         self._read_bytes += used.ru_inblock * 512
         self._written_bytes += used.ru_oublock * 512
@@ -100,7 +101,7 @@ class ResourceUsageMonitor:
         return must_kill
 
     def _list_processes(self) -> list[int]:
-        return system.list_descendants()
+        return list_descendants()
 
     def _measure_memory_bytes(self) -> int:
         """Return the memory in use, or 0 if it is neither a new peak nor above the limit."""
@@ -113,10 +114,10 @@ class ResourceUsageMonitor:
         self._process_count = len(pids)
         if is_forking and self.avoids_forks:
             return 0
-        upper_bound = sum(map(system.read_resident_bytes, pids))
+        upper_bound = sum(map(read_resident_bytes, pids))
         # The kernel records the peak of each process, so a single one is measured only to enforce the limit.
         threshold = min(self._peak_bytes, self._max_bytes) if len(pids) > 1 else self._max_bytes
-        return system.measure_memory_bytes(pids) if upper_bound > threshold else 0
+        return measure_memory_bytes(pids) if upper_bound > threshold else 0
 
     def get_next_sample_delay_s(self, now: float) -> float:
         """Return the time until the next sample is due."""

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from warrener.core import system
+from warrener.core.system.process_settings import get_umask, read_process_settings
 from warrener.fs.permissions import FilePermissions, use_permissions
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class CommandContext(NamedTuple):
         variables: The environment variables.
         umask: The umask.
         group: The effective group ID.
-        process_settings: The result of `system.read_process_settings`, which is valid only on the command's host.
+        process_settings: The result of `read_process_settings`, which is valid only on the command's host.
     """
 
     variables: Mapping[str, str]
@@ -36,7 +36,7 @@ class CommandContext(NamedTuple):
     @classmethod
     def read(cls) -> CommandContext:
         """Return the context of this process."""
-        return cls(dict(os.environ), system.get_umask(), os.getegid(), system.read_process_settings())
+        return cls(dict(os.environ), get_umask(), os.getegid(), read_process_settings())
 
     @property
     def permissions(self) -> FilePermissions:

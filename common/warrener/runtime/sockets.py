@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.system import MAX_SOCKET_PATH_BYTES
+from warrener.core.system.sockets import MAX_SOCKET_PATH_BYTES
 
 _BACKLOG = 128
 

@@ -17,10 +17,10 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
-from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.shell_and_paths import find_program, remove_shell_fallback
-from warrener.core.system import sync_filesystem
+from warrener.core.system.files import sync_filesystem
+from warrener.core.system.host import BOOT_ID
 from warrener.fs.permissions import FilePermissions, apply_permissions, create_private_directories, use_permissions
 from warrener.fs.safe_io import (
     open_atomic_writer,
@@ -335,7 +335,7 @@ def write_lease(directory: Path, until_s: float) -> None:
 
 
 def _encode_lease(until_s: float) -> bytes:
-    return f"{until_s:.3f} {system.BOOT_ID}\n".encode()
+    return f"{until_s:.3f} {BOOT_ID}\n".encode()
 
 
 def has_runner(directory: Path) -> bool:

@@ -21,8 +21,9 @@ from typing import Any
 
 import structlog
 
-from warrener.core import system
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.system.host import BOOT_ID
+from warrener.core.system.processes import has_working_dir
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
     open_directory,
@@ -88,7 +89,7 @@ def _read_lease(directory: Path) -> float:
     """Return when an attempt's lease expires on the boot-time clock, or 0 (expired) if its lease file is damaged."""
     try:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
-        return float(until_s) if boot_id == system.BOOT_ID else 0.0  # A reboot resets the boot-time clock.
+        return float(until_s) if boot_id == BOOT_ID else 0.0  # A reboot resets the boot-time clock.
     except ValueError:
         log.warning("cannot read an attempt's lease file, the next extension will rewrite it", directory=str(directory))
         return 0.0
@@ -123,7 +124,7 @@ def pin_runner(directory: Path) -> ProcessIdentity | None:
     if record is None:
         return None
     send_signal(record, signal.SIGHUP)
-    return record if system.has_working_dir(record.pid, directory) or not is_alive(record) else None
+    return record if has_working_dir(record.pid, directory) or not is_alive(record) else None
 
 
 def parse_runner_record(text: bytes) -> ProcessIdentity | None:
@@ -142,17 +143,13 @@ def _read_runner_record(directory: Path) -> ProcessIdentity | None:
     the runner has finished the attempt.
     """
     record = parse_runner_record(_read_file(directory, "runner") or b"")
-    return (
-        None if record is None or (is_alive(record) and not system.has_working_dir(record.pid, directory)) else record
-    )
+    return None if record is None or (is_alive(record) and not has_working_dir(record.pid, directory)) else record
 
 
 def is_running(directory: Path) -> bool:
     """Return whether the attempt has a live runner. A runner on another host is recognized by its heartbeat."""
     record = _read_runner_record(directory)
-    return record is not None and (
-        is_alive(record) or (record.boot_id != system.BOOT_ID and _has_recent_heartbeat(directory))
-    )
+    return record is not None and (is_alive(record) or (record.boot_id != BOOT_ID and _has_recent_heartbeat(directory)))
 
 
 def _has_recent_heartbeat(directory: Path) -> bool:
@@ -177,7 +174,7 @@ def parse_exit_report(text: bytes) -> JobFinished | None:
         code, seconds, stopped, error = (end[name] for name in ("exit_code", "duration_s", "stop_reason", "error"))
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
-    if end.get("unsynced_in", system.BOOT_ID) != system.BOOT_ID:  # What the job has written may be lost.
+    if end.get("unsynced_in", BOOT_ID) != BOOT_ID:  # What the job has written may be lost.
         return None
     texts_valid = all(text is None or isinstance(text, str) for text in (stopped, error))
     numbers_valid = type(code) is int and abs(code) <= MAX_EXIT_CODE and type(seconds) in (int, float)

@@ -188,7 +188,7 @@ class Job:
     umask: int | None = None
     """The umask of the command that started the run. With `None`, the job has its host's."""
     process_settings: Sequence[str] = ()
-    """That command's group, priority, cores and limits, for a job on its host. See `system.read_process_settings`."""
+    """That command's group, priority, cores and limits, for a job on its host. See `read_process_settings`."""
     timeout_s: float | None = None
     expected_max_s: float | None = None
     """Without a timeout, the duration that the job will probably not exceed. Nothing enforces it."""

@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from warrener.core import system
+from warrener.core.system.files import read_extended_attribute
+from warrener.core.system.host import read_mounts
 from warrener.targets.base import JobResources
 
 _PERIOD_US: Final = 100_000
@@ -87,7 +88,7 @@ def find_cgroups(name: str) -> CgroupManager | None:
 def _read_cgroup_mounts() -> dict[str, Path]:
     """Return the mount point of each controller's hierarchy. The key of the v2 hierarchy is the empty string."""
     found: dict[str, Path] = {}
-    for line in system.read_mounts():
+    for line in read_mounts():
         before, _, after = line.partition(" - ")
         kind, _, options = after.split(" ", 2)
         if kind in ("cgroup", "cgroup2"):
@@ -112,7 +113,7 @@ def _find_delegated_cgroup(mount: Path) -> Path | None:
         (line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::/")), "/"
     )
     parent = (mount / own.strip("/")).parent
-    marked = system.read_extended_attribute(parent, "user.delegate") == b"1"
+    marked = read_extended_attribute(parent, "user.delegate") == b"1"
     return parent if marked and parent.is_relative_to(mount) else None
 
 

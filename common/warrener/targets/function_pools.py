@@ -13,8 +13,8 @@ from typing import TypeVar
 
 import structlog
 
-from warrener.core import system
 from warrener.core.ids import RunId
+from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.runner.protocol import ATTEMPT_VARIABLES, IMPORT, READY
 from warrener.targets.base import Job, SharedImport
 from warrener.targets.runner_pool import RunnerPool, has_exited, receive_reply
@@ -132,7 +132,7 @@ class FunctionPools:
 
         A job does not wait for the user's module beyond its timeout. It then imports that itself, and can time out.
         """
-        if job.preload is None or not system.SUPPORTS_FORK_SERVERS:
+        if job.preload is None or not SUPPORTS_FORK_SERVERS:
             return None
         variables = {**job.env, **job.secrets}
         own = {name: variables.pop(name) for name in [*variables] if name.startswith(_ATTEMPT_PREFIXES)}

@@ -18,9 +18,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from warrener.core import system
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.sizes import format_size
+from warrener.core.system.files import open_input_pipe
+from warrener.core.system.host import count_cpus
 
 INHERITED_ENV_VARS: Final = (
     *("PATH", "HOME", "LANG", "TMPDIR", "MODULEPATH", "MODULESHOME", "XDG_RUNTIME_DIR"),
@@ -64,7 +65,7 @@ async def run_command(
 ) -> HostCommandResult:
     """Run a command on this host. It is killed if the timeout expires or the caller is cancelled."""
     # asyncio's subprocesses hang forever if their loop shuts down while they are starting.
-    stdin_fd = system.open_input_pipe(os.fsencode(stdin))
+    stdin_fd = open_input_pipe(os.fsencode(stdin))
     try:
         process = subprocess.Popen(  # noqa: ASYNC220, S603 - asyncio makes the same call
             argv, stdin=stdin_fd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=env, start_new_session=True
@@ -155,7 +156,7 @@ def inspect_host(root: Path) -> HostDiagnostics:
         free_files=disk.f_favail if disk.f_files else None,
         has_links=_supports_hard_links(directory),
         is_private=any(not ancestor.stat().st_mode & 0o011 for ancestor in (directory, *directory.parents)),
-        cpus=system.count_cpus(),
+        cpus=count_cpus(),
     )
 
 

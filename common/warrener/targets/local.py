@@ -31,10 +31,10 @@ from typing import Literal
 
 import structlog
 
-from warrener.core import system
 from warrener.core.concurrency import Batcher
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.fs.cancellation import call_within
 from warrener.fs.tree_removal import remove_trees
 from warrener.runner.protocol import DECLINED, DONE, NO_ATTEMPT, encode_request
@@ -101,7 +101,7 @@ class LocalTarget:
         self._exit_tasks: dict[AttemptRef, _ExitTask] = {}
         self._kill_timers: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners that fail to stop their jobs in time."""
-        self._has_steps = lease_dir is None and system.SUPPORTS_FORK_SERVERS
+        self._has_steps = lease_dir is None and SUPPORTS_FORK_SERVERS
         """Whether the runners of commands can do file work for the worker."""
         self._runner_pool = CommandPool(self._attempts, _STEP_MODULES if self._has_steps else ())
         self._function_pools = FunctionPools(self._attempts)

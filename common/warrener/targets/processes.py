@@ -11,7 +11,9 @@ from collections.abc import Set as AbstractSet
 from functools import cache
 from typing import NamedTuple
 
-from warrener.core import system
+from warrener.core.system.host import BOOT_ID
+from warrener.core.system.processes import ProcessStatus, is_running, list_pids, read_environment
+from warrener.core.system.supervision import has_process_marker
 
 _MIN_POLL_S = 0.002
 _MAX_POLL_S = 0.5
@@ -32,7 +34,7 @@ NO_PROCESS = ProcessIdentity(0, "", "")
 @cache
 def get_current_process() -> ProcessIdentity:
     """Return the identity of this process."""
-    return ProcessIdentity(os.getpid(), system.ProcessStatus(os.getpid()).start_time, system.BOOT_ID)
+    return ProcessIdentity(os.getpid(), ProcessStatus(os.getpid()).start_time, BOOT_ID)
 
 
 async def wait_for_exit(process: ProcessIdentity) -> None:
@@ -52,7 +54,7 @@ def send_signal(process: ProcessIdentity, number: signal.Signals) -> None:
 
 def is_alive(process: ProcessIdentity) -> bool:
     """Return whether exactly this process is still running. A zombie counts as exited."""
-    return process.boot_id == system.BOOT_ID and system.is_running(process.pid, process.start_time)
+    return process.boot_id == BOOT_ID and is_running(process.pid, process.start_time)
 
 
 async def wait_readable(descriptor: int) -> None:
@@ -72,11 +74,11 @@ def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], mar
     Args:
         runner: The dead runner. All processes in its session are killed.
         env_markers: Environment entries of the form `NAME=value`. Processes that have one of them are killed.
-        marker: Processes with this number from `system.set_process_marker` are killed.
+        marker: Processes with this number from `set_process_marker` are killed.
     """
     deadline_s = time.monotonic() + 30
     while time.monotonic() < deadline_s:
-        remaining = [pid for pid in system.list_pids() if _is_leftover(pid, runner, env_markers, marker)]
+        remaining = [pid for pid in list_pids() if _is_leftover(pid, runner, env_markers, marker)]
         if not remaining:
             return
         for pid in remaining:
@@ -86,17 +88,17 @@ def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], mar
 
 
 def _is_leftover(pid: int, runner: ProcessIdentity, env_markers: AbstractSet[bytes], marker: int) -> bool:
-    status = system.ProcessStatus(pid)
+    status = ProcessStatus(pid)
     if pid == os.getpid() or not status.is_running:
         return False
     return (
-        system.has_process_marker(pid, marker)
+        has_process_marker(pid, marker)
         or _is_in_session(status.session, runner)
-        or not env_markers.isdisjoint(system.read_environment(pid))
+        or not env_markers.isdisjoint(read_environment(pid))
     )
 
 
 def _is_in_session(session: int, runner: ProcessIdentity) -> bool:
     # While a session has members, the kernel does not reuse its leader's PID.
-    is_same_number = runner.boot_id == system.BOOT_ID and session == runner.pid
-    return is_same_number and system.ProcessStatus(session).start_time in ("", runner.start_time)
+    is_same_number = runner.boot_id == BOOT_ID and session == runner.pid
+    return is_same_number and ProcessStatus(session).start_time in ("", runner.start_time)

@@ -13,7 +13,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from warrener import runner
-from warrener.core import system
+from warrener.core.system.base import PYTHON_OPTIONS
+from warrener.core.system.files import open_input_pipe
+from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.fs.safe_io import Descriptor
 from warrener.runner.protocol import FORK, MAX_REPLY_BYTES
 from warrener.targets.processes import wait_readable
@@ -41,7 +43,7 @@ class RunnerPool:
         Raises:
             OSError: If the server cannot be started or the request cannot be sent.
         """
-        with Descriptor(system.open_input_pipe(request)) as pipe:
+        with Descriptor(open_input_pipe(request)) as pipe:
             while reuse and self._idle:
                 connection = self._idle.pop()
                 with contextlib.suppress(OSError):  # The runner has exited.
@@ -139,19 +141,19 @@ class CommandPool(RunnerPool):
 
     def start_server(self) -> None:
         """Start the server unless it is running. This does not wait for it. Raises `OSError` on failure."""
-        if self._socket is None and system.SUPPORTS_FORK_SERVERS:
+        if self._socket is None and SUPPORTS_FORK_SERVERS:
             with self._open_socket() as server_end:
                 self._spawn_script(server_end, *self._modules)
 
     def _fork(self, runner_end: socket.socket) -> None:
-        if not system.SUPPORTS_FORK_SERVERS:
+        if not SUPPORTS_FORK_SERVERS:
             self._spawn_script(runner_end, "--runner")
         elif not self.send_to_server(FORK, runner_end):
             self.start_server()
             self.send_to_server(FORK, runner_end)
 
     def _spawn_script(self, stdin: socket.socket, *options: str) -> None:
-        command = (sys.executable, *system.PYTHON_OPTIONS, str(RUNNER_SCRIPT), "serve", str(self._attempts), *options)
+        command = (sys.executable, *PYTHON_OPTIONS, str(RUNNER_SCRIPT), "serve", str(self._attempts), *options)
         # A Python from a module needs this variable. The worker's others may contain passwords.
         env = {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}}
         self._spawn(command, env, stdin, is_quiet=False)

@@ -12,7 +12,8 @@ from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.system import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S, get_uptime_s
+from warrener.core.system.host import get_uptime_s
+from warrener.core.system.supervision import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD

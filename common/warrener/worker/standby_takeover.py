@@ -24,12 +24,12 @@ from typing import Final
 import structlog
 from pydantic import Field, ValidationError
 
-from warrener.core import system
 from warrener.core.clock import Clock
 from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import FencedError
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import InstanceId
+from warrener.core.system.host import get_pid_namespace
 from warrener.messages.base import MessageModel
 from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedWorkerInstance
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore
@@ -103,7 +103,7 @@ class WorkerFailoverLeaseRecord(MessageModel):
     def has_exited(self) -> bool:
         """Whether the worker has certainly exited: it shut down cleanly, or its process on this host is gone."""
         process = ProcessIdentity(*self.process)
-        is_local = self.pid_namespace == system.get_pid_namespace() and process.boot_id == get_current_process().boot_id
+        is_local = self.pid_namespace == get_pid_namespace() and process.boot_id == get_current_process().boot_id
         return self.released or (is_local and not is_alive(process))
 
 
@@ -115,7 +115,7 @@ class WorkerFailoverCoordinator:
         self._clock = clock
         self._name = name
         self._record = WorkerFailoverLeaseRecord(
-            host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=system.get_pid_namespace()
+            host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=get_pid_namespace()
         )
         self._renewed_at_s = float("-inf")
         self._lock = asyncio.Lock()

@@ -17,7 +17,8 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
-from warrener.core import system
+from warrener.core.system.process_settings import set_inspectable
+from warrener.core.system.processes import read_environment
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.files import FILE_TYPE, REGULAR, parse_spec, write_all, write_atomically
 from warrener.runner.job import ERRNO_MESSAGES, JobRunner
@@ -214,7 +215,7 @@ class PodJobRunner(JobRunner):
         return False
 
     def _exec_command(self, *arguments: int) -> None:
-        system.set_inspectable(enabled=True)  # Otherwise only root could set this child's OOM score.
+        set_inspectable(enabled=True)  # Otherwise only root could set this child's OOM score.
         super()._exec_command(*arguments)
 
     def _read_exec_error(self) -> str | None:
@@ -317,9 +318,9 @@ def _write_inline_file(path: str, text: str) -> None:
 def main(job_file: str, scratch_dir: str, message_file: str) -> int:
     """Run the job, write the termination message, and return the container's exit code."""
     # Python has added a locale to its own copy of the environment.
-    image_env = dict(record.partition(b"=")[::2] for record in system.read_environment(os.getpid()))
+    image_env = dict(record.partition(b"=")[::2] for record in read_environment(os.getpid()))
     # This keeps the job, even as root, from this process's memory and descriptors, and so from the container's log.
-    system.set_inspectable(enabled=False)
+    set_inspectable(enabled=False)
     wakeup = set_up_process()
     for number in (signal.SIGINT, signal.SIGQUIT):  # An image can choose another stop signal.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))

@@ -22,10 +22,10 @@ from typing import Any
 
 from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
-from warrener.core import system
 from warrener.core.errors import ConflictError, UnavailableError, WarrenerError
 from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
+from warrener.core.system.host import count_cpus
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskState
 from warrener.local.driven_runs import DrivenRun, RunResult, wait_for_end
@@ -133,7 +133,7 @@ class Invocation:
         `--jobs N` runs N single-threaded jobs at once, even on fewer cores. `--jobs unlimited` runs one job per core.
         """
         threads = max(threads, 1)
-        cores = system.count_cpus()
+        cores = count_cpus()
         if self._connection.state_dir is None or self._connection.target != LOCAL_TARGET:
             return threads
         if threads == 1 and cores < (self._options["slots"] or 0) < _MAX_SLOTS:

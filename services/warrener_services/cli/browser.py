@@ -9,8 +9,8 @@ from html import escape
 from pathlib import Path
 
 from warrener.client.state_directory import create_state_dir
-from warrener.core import system
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.system.host import has_display
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _REDIRECT_FILE = "login.html"
@@ -23,7 +23,7 @@ _REDIRECT_PAGE = """\
 
 def has_local_display() -> bool:
     """Return whether a browser would appear on the user's own screen. Over SSH, a tunnel is faster than X11."""
-    return system.has_display() and not os.environ.get("SSH_CONNECTION")
+    return has_display() and not os.environ.get("SSH_CONNECTION")
 
 
 def open_browser(url: str, state: Path) -> None:

@@ -12,8 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from warrener.client.state_directory import STATE_DIR_NAME
-from warrener.core import system
 from warrener.core.ids import get_creation_key
+from warrener.core.system.files import get_new_file_group
+from warrener.core.system.process_settings import get_umask
 from warrener.fs.permissions import set_group
 from warrener.fs.site_layout import SiteLayout
 
@@ -41,7 +42,7 @@ def share_run_directories(state_dir: Path, run_dir: Path) -> None:
     Each run directory has the mode that its own run gave it. Everything else is made private first, and nobody gets
     write access, because the server executes and unpickles what it finds here. Raises `OSError`.
     """
-    access = 0o055 & ~system.get_umask()
+    access = 0o055 & ~get_umask()
     if not access or state_dir.name != STATE_DIR_NAME:
         return
     state_dir = state_dir.resolve()
@@ -63,7 +64,7 @@ def share_run_directories(state_dir: Path, run_dir: Path) -> None:
                 path.chmod(mode & ~0o077)
     with suppress(FileNotFoundError):
         ignore_file.chmod(0o644)
-    group = system.get_new_file_group(state_dir.parent.stat(), os.getegid())
+    group = get_new_file_group(state_dir.parent.stat(), os.getegid())
     for directory in opened:
         set_group(str(directory), group)
         mode = stat.S_IMODE(directory.stat().st_mode)

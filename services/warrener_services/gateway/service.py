@@ -22,7 +22,7 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import UnavailableError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.system import raise_open_file_limit
+from warrener.core.system.process_settings import raise_open_file_limit
 from warrener.db.base import Transaction
 from warrener.events.topics import get_display_name
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand

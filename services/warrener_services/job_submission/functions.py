@@ -28,11 +28,11 @@ from typing import Any
 
 from cachetools import LRUCache, TTLCache
 
-from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_url
+from warrener.core.system.host import get_host_name
 from warrener.core.utf8_mode import get_utf8_variables
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
@@ -374,7 +374,7 @@ class FunctionJobs:
 def find_own_interpreter(python: str) -> str:
     """Return the interpreter that `UploadSpec.python` names if this host has it, and otherwise that of this process."""
     host, _, path = python.partition(":")
-    return path if host == system.get_host_name() and os.access(path, os.X_OK) else sys.executable
+    return path if host == get_host_name() and os.access(path, os.X_OK) else sys.executable
 
 
 async def fetch_callers_values(driver: JobSpec, files: RunFiles) -> list[Entry]:
@@ -428,9 +428,9 @@ def _read_sdk() -> tuple[str, dict[str, bytes]]:
     root = resources.files("warrener")
     digest = hashlib.sha256()
     modules = dict[str, bytes]()
-    core = ("__init__.py", "core/__init__.py", "core/errors.py", "core/system.py")
+    core = ("__init__.py", "core/__init__.py", "core/errors.py")
     files = {f"warrener/{name}": root / name for name in core}
-    packages = {f"warrener/{name}": root / name for name in ("sdk", "runner")}
+    packages = {f"warrener/{name}": root / name for name in ("sdk", "runner", "core/system")}
     for name, directory in (*packages.items(), ("fallback/cloudpickle", resources.files("cloudpickle"))):
         files |= {f"{name}/{file.name}": file for file in directory.iterdir() if file.name.endswith(".py")}
     for name, file in sorted(files.items()):

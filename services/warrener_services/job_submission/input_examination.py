@@ -21,7 +21,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.package_changes import PACKAGES_PART
 from warrener.core.shell_and_paths import get_input_path, is_url
-from warrener.core.system import get_host_name
+from warrener.core.system.host import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import AbsoluteInputs, JobHost, MissingContentError, Program, UploadedFiles, WaitReporter

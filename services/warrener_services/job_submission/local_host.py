@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from warrener.core import system
 from warrener.core.concurrency import Batcher
 from warrener.core.ids import AttemptRef
+from warrener.core.system.host import get_host_name
 from warrener.files.base import AbsoluteInputs, Program
 from warrener.files.digests import DigestCache
 from warrener.files.disk_space import hold_space, release_space
@@ -62,7 +62,7 @@ class LocalJobHost:
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
         del project  # `LocalAccess` knows the project of the current attempt.
         reader = SourceReader(self._access, self._digests)
-        return await run_in_thread(reader.list_absolute, inputs, system.get_host_name())
+        return await run_in_thread(reader.list_absolute, inputs, get_host_name())
 
     async def hash_programs(
         self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""

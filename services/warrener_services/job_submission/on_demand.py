@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.config.settings import Settings
-from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
+from warrener.core.system.process_settings import wrap_with_process_settings
 from warrener.core.task_kinds import TaskKind
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
@@ -191,7 +191,7 @@ class OnDemandExecutor:
         inherited = activate_project(inherited, spec.directory)
         argv = [python, "-u", "-c", BOOTSTRAP, str(sdk_dir), "worker"]
         if (context := await self._inherited_env.get_command(dispatch, assignment.report_wait)) is not None:
-            argv = system.wrap_with_process_settings(argv, context.umask, [*context.process_settings])
+            argv = wrap_with_process_settings(argv, context.umask, [*context.process_settings])
         return _Command(
             argv,
             {**inherited, "PYTHONHASHSEED": "0", "WARRENER_RUN": dispatch.chain_id},

@@ -21,9 +21,9 @@ from typing import Any, Final, Literal, NamedTuple
 import pytest
 import pytest_asyncio
 
-from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.system.host import get_uptime_s
 from warrener.files.base import JobHost
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
@@ -94,7 +94,7 @@ def shell(script: str) -> tuple[str, str, str]:
 
 def get_deadline_s(seconds: float) -> float:
     """Return the time that is this many seconds from now, on the clock that job leases use (`CLOCK_BOOTTIME`)."""
-    return system.get_uptime_s() + seconds
+    return get_uptime_s() + seconds
 
 
 def is_running(state: JobStatus) -> bool:

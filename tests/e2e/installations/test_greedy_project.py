@@ -25,8 +25,8 @@ from tests.support.gateway import TOKEN
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.core import system
 from warrener.core.errors import WarrenerError
+from warrener.core.system.memory import find_memory_cgroup
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -59,7 +59,7 @@ class Server:
 @contextmanager
 def create_memory_cgroup(limit_bytes: int) -> Iterator[Path]:
     is_unified = Path("/sys/fs/cgroup/cgroup.controllers").exists()
-    parent = "/sys/fs/cgroup" if is_unified else system.find_memory_cgroup(os.getpid())
+    parent = "/sys/fs/cgroup" if is_unified else find_memory_cgroup(os.getpid())
     group = Path(parent, f"warrener-test-{token_hex(4)}")
     try:
         group.mkdir()

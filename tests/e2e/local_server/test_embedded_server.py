@@ -312,7 +312,7 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
                 assert "Stopped `warrener up`" in terminal.check_output("down")
                 assert up.wait() == 0
         case "other host":
-            monkeypatch.setattr("warrener.core.system.get_host_name", lambda: "login2")
+            monkeypatch.setattr("warrener.client.state_directory.get_host_name", lambda: "login2")
             with hold_start_lock(state):
                 assert connect_to_server(state) is None
         case "no socket":

@@ -17,7 +17,7 @@ import pytest
 from tests.contract.suites.environment_builders import open_local_host
 from tests.support.waiting import wait_until_sync
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.system import ProcessStatus
+from warrener.core.system.processes import ProcessStatus
 from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.builders.pip import InstallerChoice, PipBuilder

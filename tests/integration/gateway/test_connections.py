@@ -14,7 +14,7 @@ import pytest
 from tests.support.gateway import make_settings, run_gateway
 from tests.support.servers.process import HOST, ManagedProcess, find_free_port
 from tests.support.waiting import retry_until_success
-from warrener.core.system import raise_open_file_limit
+from warrener.core.system.process_settings import raise_open_file_limit
 
 HEALTH = b"GET /health HTTP/1.1\r\nHost: gateway\r\n\r\n"
 TOKEN = "t" * 32

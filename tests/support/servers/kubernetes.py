@@ -48,7 +48,7 @@ from tests.support.servers.process import (
     run_command,
 )
 from tests.support.waiting import wait_until_sync
-from warrener.core.system import ProcessStatus
+from warrener.core.system.processes import ProcessStatus
 
 _CHECKOUT = Path(__file__).parents[3]
 TOOLS = _CHECKOUT / ".warrener/kubernetes/bin"

@@ -98,7 +98,7 @@ def test_server_on_other_host_is_refused_even_if_its_lock_is_not_visible(
 ) -> None:
     monkeypatch.setattr(states, "_OTHER_HOST_TIMEOUT_S", 0)
     with states.hold_start_lock(state), monkeypatch.context() as patch:
-        patch.setattr("warrener.core.system.get_host_name", lambda: "node7")
+        patch.setattr("warrener.client.state_directory.get_host_name", lambda: "node7")
         theirs = states.claim_server(state, "embedded")
     with pytest.raises(states.ServerOnOtherHostError, match=r"on the host node7; .* `warrener down`$"):
         states.connect_to_server(state)

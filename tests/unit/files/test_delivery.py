@@ -18,7 +18,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core import system
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import new_run_id
 from warrener.files.delivery import ContentNeededError, Delivery, open_delivery
@@ -91,7 +90,7 @@ def kill_after(steps: int | None) -> Iterator[None]:
         return call
 
     with pytest.MonkeyPatch.context() as patch, suppress(Killed):
-        patch.setattr(system, "sync_filesystem", lambda _: None)
+        patch.setattr("warrener.files.delivery.sync_filesystem", lambda _: None)
         for name in ("rename", "unlink", "mkdir", "rmdir", "symlink"):
             patch.setattr(os, name, guard(getattr(os, name)))
         yield

@@ -14,7 +14,7 @@ import pytest
 
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.core.system import try_copy_range
+from warrener.core.system.files import try_copy_range
 from warrener.files import digests, directory_store
 from warrener.files.delivery import open_delivery
 from warrener.files.directory_store import DigestMismatchError

@@ -13,7 +13,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from warrener.core import system
+from warrener.core.system.files import open_input_pipe
+from warrener.core.system.host import BOOT_ID, count_cpus
+from warrener.core.system.memory import get_memory_limit_bytes
+from warrener.core.system.processes import _HAS_CHILDREN_FILES, ProcessStatus, list_descendants
 from warrener.runner.files import read_secrets
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive, send_signal, wait_for_exit
 
@@ -25,12 +28,12 @@ LINUX_INTERFACES = re.compile(
 )
 
 
-def test_only_the_system_module_uses_linux_interfaces_and_none_uses_optional_functions():
+def test_only_the_system_package_uses_linux_interfaces_and_none_uses_optional_functions():
     sources = {
         path: path.read_text() for top in ("common", "services", "plugins") for path in (ROOT / top).rglob("*.py")
     }
     assert [path.name for path, text in sources.items() if OPTIONAL_FUNCTIONS.search(text)] == []
-    assert [path.name for path, text in sources.items() if LINUX_INTERFACES.search(text)] == ["system.py"]
+    assert {path.parent.name for path, text in sources.items() if LINUX_INTERFACES.search(text)} == {"system"}
 
 
 def test_command_points_to_wsl_on_windows():
@@ -52,7 +55,7 @@ def test_is_alive_raises_if_file_descriptors_run_out():
 
 async def test_signal_spares_a_process_that_only_has_the_same_pid():
     with subprocess.Popen(["sleep", "60"]) as child:
-        process = ProcessIdentity(child.pid, system.ProcessStatus(child.pid).start_time, system.BOOT_ID)
+        process = ProcessIdentity(child.pid, ProcessStatus(child.pid).start_time, BOOT_ID)
         send_signal(process._replace(start_time="1"), signal.SIGKILL)
         send_signal(process._replace(boot_id="earlier"), signal.SIGKILL)
         send_signal(process, signal.SIGTERM)
@@ -60,13 +63,13 @@ async def test_signal_spares_a_process_that_only_has_the_same_pid():
     assert child.returncode == -signal.SIGTERM
 
 
-@pytest.mark.parametrize("has_children_files", sorted({False, system._HAS_CHILDREN_FILES}))
+@pytest.mark.parametrize("has_children_files", sorted({False, _HAS_CHILDREN_FILES}))
 def test_descendants_are_those_that_psutil_finds(has_children_files, monkeypatch):
-    monkeypatch.setattr(system, "_HAS_CHILDREN_FILES", has_children_files)
+    monkeypatch.setattr("warrener.core.system.processes._HAS_CHILDREN_FILES", has_children_files)
     script = "sleep 60 & (sleep 60 & echo; wait) & wait"
     with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE, start_new_session=True) as shell:
         shell.stdout.readline()
-        found, expected = system.list_descendants(shell.pid), psutil.Process(shell.pid).children(recursive=True)
+        found, expected = list_descendants(shell.pid), psutil.Process(shell.pid).children(recursive=True)
         os.killpg(shell.pid, signal.SIGKILL)
     assert len(found) == 3
     assert set(found) == {process.pid for process in expected}
@@ -75,9 +78,9 @@ def test_descendants_are_those_that_psutil_finds(has_children_files, monkeypatch
 @pytest.mark.parametrize("size", [0, 65_532, 65_533, 3_000_000])
 def test_secrets_of_any_size_pass_through_a_pipe(size):
     record = b"A=" + b"x" * size
-    with os.fdopen(system.open_input_pipe(record + b"\0\0")) as pipe:
+    with os.fdopen(open_input_pipe(record + b"\0\0")) as pipe:
         assert read_secrets(pipe.fileno()) == [record]
-    with os.fdopen(system.open_input_pipe(record + b"\0")) as pipe, pytest.raises(EOFError):
+    with os.fdopen(open_input_pipe(record + b"\0")) as pipe, pytest.raises(EOFError):
         read_secrets(pipe.fileno())
 
 
@@ -87,4 +90,4 @@ def test_secrets_of_any_size_pass_through_a_pipe(size):
 def test_host_resources_stay_within_a_slurm_allocation(variables, monkeypatch):
     for name, value in {"CPUS_ON_NODE": "1", "MEM_PER_NODE": "", "MEM_PER_CPU": "", **variables}.items():
         monkeypatch.setenv(f"SLURM_{name}", value)
-    assert (system.count_cpus(), system.get_memory_limit_bytes()) == (1, 300 * 2**20)
+    assert (count_cpus(), get_memory_limit_bytes()) == (1, 300 * 2**20)

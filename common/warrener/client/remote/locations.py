@@ -16,8 +16,8 @@ from typing import Any
 
 from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir, explain_os_errors
 from warrener.config.config_file import Configuration, list_search_directories
-from warrener.core import system
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.system.host import get_host_name
 
 HERE = "local"
 """The value of `--on` that stands for this machine."""
@@ -91,7 +91,7 @@ def _choose_directory(host: str, user: str, project: Path) -> str:
         if known and (known["host"], known["user"]) == (host, user):
             return str(known["directory"])
     project = project.resolve()
-    digest = hashlib.sha256(os.fsencode(f"{system.get_host_name()} {project}")).hexdigest()[:8]
+    digest = hashlib.sha256(os.fsencode(f"{get_host_name()} {project}")).hexdigest()[:8]
     name = re.sub(r"[^\w.-]", "_", project.name, flags=re.ASCII)
     return f"warrener-projects/{name}-{digest}"
 

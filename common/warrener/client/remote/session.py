@@ -39,7 +39,7 @@ from warrener.client.remote.protocol import (
 from warrener.client.state_directory import GATEWAY_SOCKET, StateDirectoryLostError, create_socket_dir
 from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
 from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError
-from warrener.core.system import find_local_peer_user
+from warrener.core.system.sockets import find_local_peer_user
 
 if TYPE_CHECKING:
     from warrener.ssh.startup import RemotePython

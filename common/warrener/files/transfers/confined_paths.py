@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.system import O_SEARCH
+from warrener.core.system.files import O_SEARCH
 from warrener.fs.permissions import create_directory
 from warrener.fs.safe_io import open_directory
 

@@ -37,7 +37,7 @@ from pydantic import BaseModel, ValidationError
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
-from warrener.core.system import try_reflink
+from warrener.core.system.files import try_reflink
 from warrener.files.transfers.base import (
     MAX_RECONNECT_DELAY_S,
     CannotResumeError,

@@ -28,7 +28,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.ids import RunId
-from warrener.core.system import sync_filesystem
+from warrener.core.system.files import sync_filesystem
 from warrener.fs.safe_io import (
     close_on_fork,
     open_directory,

@@ -22,9 +22,9 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from warrener.core import system
 from warrener.core.concurrency import get_loop_factory
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.system.process_settings import set_oom_score
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.sdk.call_results import capture_copy, encode_result
 from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect
@@ -144,7 +144,7 @@ def main() -> None:
     options = json.loads(sys.argv[1])
     channel = connect()
     sys.argv[:] = options["argv"]
-    system.set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
+    set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
     # A supervisor may signal all processes of a service. The worker lets the calls end, and then stops this one.
     signal.signal(signal.SIGTERM, lambda *_: None)
     os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))

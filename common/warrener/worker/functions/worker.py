@@ -14,7 +14,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.system import count_cpus
+from warrener.core.system.host import count_cpus
 from warrener.core.task_kinds import TaskKind
 from warrener.files.run_files import SiteFiles
 from warrener.sdk.encoding import drop_hidden_arguments

@@ -12,7 +12,8 @@ from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 
-from warrener.core import system
+from warrener.core.system.host import count_cpus
+from warrener.core.system.memory import get_memory_limit_bytes
 from warrener.messages.heartbeats import HostAttributes
 from warrener.worker.host.site_inventory import get_disk_usage_mib
 
@@ -39,8 +40,8 @@ def detect_host_attributes(
         size_mib, _ = get_disk_usage_mib(directory)
     pairs = (label.partition("=") for label in labels)
     return HostAttributes(
-        cores=system.count_cpus(),
-        memory_mib=system.get_memory_limit_bytes() // _MIB,
+        cores=count_cpus(),
+        memory_mib=get_memory_limit_bytes() // _MIB,
         gpus=len(devices),
         gpu_model=model,
         gpu_memory_mib=gpu_memory_mib,

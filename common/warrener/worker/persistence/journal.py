@@ -22,7 +22,7 @@ from pathlib import Path
 
 import structlog
 
-from warrener.core import system
+from warrener.core.system.files import sync_data
 from warrener.fs.safe_io import (
     keep_unreadable,
     open_directory,
@@ -104,7 +104,7 @@ class Journal:
             while data:
                 data = data[os.write(descriptor, data) :]
             if sync:
-                system.sync_data(descriptor)
+                sync_data(descriptor)
             return os.lseek(descriptor, 0, os.SEEK_END)
 
     def _compact(self, entries: Mapping[str, bytes]) -> None:

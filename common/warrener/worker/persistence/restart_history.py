@@ -20,8 +20,8 @@ from pathlib import Path
 
 import structlog
 
-from warrener.core import system
 from warrener.core.ids import AttemptRef
+from warrener.core.system.processes import ProcessStatus, find_lock_holder
 from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.worker.models import WorkerIdentity
@@ -147,6 +147,6 @@ def _open_lock_file(directory: Path) -> int:
 
 def _describe_lock_holder(descriptor: int) -> str:
     """Describe the process that holds the lock, which may be a user's job."""
-    if (pid := system.find_lock_holder(os.fstat(descriptor))) is not None:
-        return f"{pid} ({system.ProcessStatus(pid).name})"
+    if (pid := find_lock_holder(os.fstat(descriptor))) is not None:
+        return f"{pid} ({ProcessStatus(pid).name})"
     return "unknown (in another container or on another host)"

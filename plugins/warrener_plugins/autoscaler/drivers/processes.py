@@ -27,7 +27,7 @@ import structlog
 from warrener.api.admin import WorkerView
 from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
-from warrener.core import system
+from warrener.core.system.processes import is_running
 from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
@@ -77,7 +77,7 @@ class _ProcessIdentity:
 
     @property
     def is_alive(self) -> bool:
-        return system.is_running(self.pid, self.started)
+        return is_running(self.pid, self.started)
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from typing import Any
 
 import structlog
 
-from warrener.core import system
+import warrener
 from warrener.fs.permissions import create_private_directories
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.tree_removal import empty_trash, move_to_trash
@@ -38,12 +38,12 @@ from warrener_plugins.hpc.batch.status_files import read_owning_job
 
 log = structlog.get_logger(__name__)
 
-_LIBRARY_DIR = Path(system.__file__).parents[1]
+_LIBRARY_DIR = Path(warrener.__file__).parent
 _PLUGINS_DIR = Path(__file__).parents[2]
 NODE_MODULES = {
     str(path.relative_to(package.parent)): path
     for package, patterns in (
-        (_LIBRARY_DIR, ("__init__.py", "core/__init__.py", "core/system.py", "runner/*.py")),
+        (_LIBRARY_DIR, ("__init__.py", "core/__init__.py", "core/system/*.py", "runner/*.py")),
         (_PLUGINS_DIR, ("__init__.py", "hpc/__init__.py", "hpc/batch/__init__.py", "hpc/batch/*_script.py")),
     )
     for pattern in patterns

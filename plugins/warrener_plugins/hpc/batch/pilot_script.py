@@ -33,7 +33,8 @@ from typing import NamedTuple, NoReturn
 if not __package__:
     sys.path.append(str(Path(__file__).parents[3]))
 
-from warrener.core import system
+from warrener.core.system.process_settings import read_inherited_settings, restrict_cpus, set_process_title
+from warrener.core.system.supervision import set_subreaper
 from warrener.runner.batch import PilotJobRunner
 from warrener.runner.factory import can_run_another, create_runner
 from warrener.runner.files import (
@@ -149,7 +150,7 @@ class Pilot:
         self._directory = Path.cwd()
         self._owner = f"{self._directory.name} {read_text('owner').partition(' ')[2]}"
         self._wakeup = set_up_process()
-        system.set_subreaper(enabled=False)
+        set_subreaper(enabled=False)
         self._preemption = StepPreemptionDetector()
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
@@ -287,10 +288,10 @@ class Pilot:
     def _run_attempts(self, job: _RunningJob, requests: Iterator[bytes]) -> None:
         wakeup = set_up_process()
         self._restrict_to_share(job)
-        settings = system.read_inherited_settings()
+        settings = read_inherited_settings()
         while self._run_attempt(job, wakeup) and not self._preemption.may_have_steps():
             os.chdir(self._directory)
-            if system.read_inherited_settings() != settings or RECEIVED_SIGNALS - {signal.SIGCHLD}:
+            if read_inherited_settings() != settings or RECEIVED_SIGNALS - {signal.SIGCHLD}:
                 return
             os.write(self._ends_write_fd, b"%d\n" % os.getpid())
             if not (message := next(requests, b"")):
@@ -302,7 +303,7 @@ class Pilot:
     def _run_attempt(self, job: _RunningJob, wakeup: int) -> bool:
         """Run an attempt, and return whether it has left this process fit for another."""
         os.chdir(job.directory)
-        system.set_process_title(b"runner " + bytes(job.directory))
+        set_process_title(b"runner " + bytes(job.directory))
         handler = signal.signal(signal.SIGTERM, signal.SIG_DFL)
         secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets).split(b"\0")[:-2]
         signal.signal(signal.SIGTERM, handler)
@@ -338,7 +339,7 @@ class Pilot:
             env["SLURM_GPUS_ON_NODE"] = str(len(job.gpus))
             for name in env.keys() & _GPU_VARIABLES:
                 env[name] = ",".join(gpu for index, gpu in enumerate(env[name].split(",")) if index in job.gpus)
-        system.restrict_cpus(list(job.cores), self._size.cpus)
+        restrict_cpus(list(job.cores), self._size.cpus)
 
     def _reap(self) -> None:
         """Finish the attempts whose runners have reported their end, or have exited."""

@@ -33,7 +33,7 @@ _SHIPPED_MODULES = {
         "core/redaction.py",
         "core/shell_and_paths.py",
         "core/sizes.py",
-        "core/system.py",
+        "core/system/*.py",
         "core/text.py",
         "targets/environments/__init__.py",
         "targets/environments/agent.py",

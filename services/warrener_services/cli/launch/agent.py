@@ -43,8 +43,8 @@ from warrener.client.remote.protocol import (
 from warrener.client.remote.wheels import WHEELS_SERVICE, receive_wheels
 from warrener.config.config_file import NO_CONFIGURATION
 from warrener.config.target_address import read_display_names
-from warrener.core import system
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, WarrenerError
+from warrener.core.system.host import get_host_name
 from warrener.fs.threads import run_in_thread
 from warrener_services.cli.launch import other_hosts, server_job
 
@@ -167,7 +167,7 @@ async def _find_server(
         record = states.read_record(state)
         # The server of a job on this very host counts as one elsewhere, so that no command ever replaces it.
         is_job = uses_job and server_job.has_job_server(state)
-        if record is not None and (is_job or record.host != system.get_host_name()):
+        if record is not None and (is_job or record.host != get_host_name()):
             stream = await other_hosts.call_server(state, record.host)
             if stream is not None:
                 return stream

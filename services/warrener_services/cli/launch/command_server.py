@@ -29,9 +29,11 @@ from warrener.client.local_server import is_gateway_configured
 from warrener.client.state_directory import COMMAND_SOCKET, ServerClaim
 from warrener.config.config_file import load_configuration
 from warrener.config.target_address import LOCAL_TYPE
-from warrener.core import system
 from warrener.core.errors import WarrenerError
 from warrener.core.gc_tuning import end_service_imports
+from warrener.core.system.process_settings import set_process_title
+from warrener.core.system.sockets import get_peer_user
+from warrener.core.system.supervision import exit_with_parent
 from warrener.packaging.python_files import find_import_root
 from warrener_services.cli.launch.entry_point import (
     NUMBER_BYTES,
@@ -81,7 +83,7 @@ def start_command_server(claim: ServerClaim, installation: list[int]) -> int:
             return pid
         try:
             claim.close()
-            system.exit_with_parent()
+            exit_with_parent()
             if os.getppid() == parent:
                 _serve(listener, installation)
         except Exception:  # noqa: BLE001 - commands then run in their own processes
@@ -90,14 +92,14 @@ def start_command_server(claim: ServerClaim, installation: list[int]) -> int:
 
 
 def _serve(listener: socket.socket, installation: list[int]) -> NoReturn:
-    system.set_process_title(b"warrener command server")
+    set_process_title(b"warrener command server")
     _preload()
     end_service_imports()
     connections: dict[int, socket.socket] = {}
     signal.signal(signal.SIGCHLD, lambda *_: _reap_children(connections))
     while True:
         connection = listener.accept()[0]
-        if system.get_peer_user(connection) != os.geteuid():
+        if get_peer_user(connection) != os.geteuid():
             connection.close()
             continue
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])  # The child may end before it is recorded.
@@ -226,7 +228,7 @@ def _run_command(argv: list[str]) -> int:
 
     sys.argv = argv
     sys.modules["__main__"] = ModuleType("__main__")  # Usage messages would name the server's module.
-    system.set_process_title(os.fsencode(" ".join(["warrener", *argv[1:]])))
+    set_process_title(os.fsencode(" ".join(["warrener", *argv[1:]])))
     time.tzset()
     code: object = 0
     try:

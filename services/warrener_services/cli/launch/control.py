@@ -28,7 +28,6 @@ from warrener.client.state_directory import (
     StopCondition,
     is_project_state,
 )
-from warrener.core import system
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import (
     ConflictError,
@@ -38,6 +37,7 @@ from warrener.core.errors import (
     describe_error,
     flatten_exceptions,
 )
+from warrener.core.system.processes import list_descendants
 from warrener.fs.permissions import FilePermissions
 from warrener.runtime.command_context import CommandContext
 from warrener_services.cli.launch.other_hosts import answer_calls
@@ -294,8 +294,8 @@ class ControlServer:
     def _exit_if_lost(self) -> None:
         """Exit at once if the state directory is gone. A clean shutdown would recreate it, or damage its successor."""
         if self._claim.is_lost(self._state):
-            commands = system.list_descendants(self.command_server_pid) if self.command_server_pid else ()
-            for pid in {*system.list_descendants()}.difference(commands):
+            commands = list_descendants(self.command_server_pid) if self.command_server_pid else ()
+            for pid in {*list_descendants()}.difference(commands):
                 with suppress(OSError):
                     os.kill(pid, signal.SIGTERM)
             with suppress(OSError):

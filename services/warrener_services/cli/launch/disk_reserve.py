@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from warrener.client.state_directory import MIN_FREE_BYTES
-from warrener.core import system
 from warrener.core.concurrency import wait_for_event
+from warrener.core.system.files import allocate_space
 
 RESERVE_FILE = "reserve"
 RESERVE_BYTES = 8 * 1024 * 1024
@@ -41,7 +41,7 @@ def adjust_reserve(state: Path) -> int:
         if free_bytes < MIN_FREE_BYTES:
             file.truncate(max(0, size_bytes - _STEP_BYTES))
         elif size_bytes < RESERVE_BYTES and free_bytes > 2 * RESERVE_BYTES:
-            system.allocate_space(file.fileno(), RESERVE_BYTES)
+            allocate_space(file.fileno(), RESERVE_BYTES)
     return free_bytes
 
 

@@ -101,9 +101,9 @@ def is_python_file(arg: str) -> bool:
 
 def describe_process() -> str:
     """Return a text that is equal in two processes if they differ only in their variables, files and sessions."""
-    from warrener.core import system
+    from warrener.core.system.process_settings import read_process_context
 
-    return ascii((sys.executable, system.read_process_context()))
+    return ascii((sys.executable, read_process_context()))
 
 
 def _find_socket_dir() -> str:
@@ -133,9 +133,9 @@ def _request_child(connection: socket.socket) -> int:
             return 0
         connection.settimeout(_ACCEPT_TIMEOUT_S)  # The server may be suspended.
         connection.connect(os.path.join(directory, "command.sock"))
-        from warrener.core import system
+        from warrener.core.system.sockets import get_peer_user
 
-        if system.get_peer_user(connection) != os.geteuid():
+        if get_peer_user(connection) != os.geteuid():
             return 0
         request: Request = (sys.argv, dict(os.environ), describe_process())
         data = marshal.dumps(request)
@@ -147,7 +147,7 @@ def _request_child(connection: socket.socket) -> int:
 
 def _wait_for_child(connection: socket.socket, child: int) -> int:
     """Start the command in the child, forward signals to it, and return its exit code or die of its signal."""
-    from warrener.core import system
+    from warrener.core.system.supervision import open_kill_pipe, set_kill_pipe_owner
 
     fatal_signal: int = signal.SIGKILL
 
@@ -169,7 +169,7 @@ def _wait_for_child(connection: socket.socket, child: int) -> int:
         signal.signal(number, suspend)
         send_signal(signal.SIGCONT)
 
-    system.set_kill_pipe_owner(system.open_kill_pipe(), child)
+    set_kill_pipe_owner(open_kill_pipe(), child)
     for number, handler in (dict.fromkeys(_FORWARDED_SIGNALS, forward) | {signal.SIGTSTP: suspend}).items():
         if signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP, for example.
             signal.signal(number, handler)

@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.state_directory import explain_os_errors, read_record
-from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError
+from warrener.core.system.host import get_host_name
 
 if TYPE_CHECKING:
     from warrener.client.remote.protocol import Stream
@@ -77,7 +77,7 @@ async def call_server(state: Path, host: str) -> Stream | None:
             path.with_suffix(suffix).unlink(missing_ok=True)
     if not connected.done():
         raise GatewayUnavailableError(
-            f"the project's server runs on {host}, and cannot open a TCP connection to {system.get_host_name()}; its "
+            f"the project's server runs on {host}, and cannot open a TCP connection to {get_host_name()}; its "
             "runs continue. Give --on the name of that host, or log in there"
         )
     return connected.result()

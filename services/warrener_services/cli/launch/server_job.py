@@ -26,8 +26,8 @@ from warrener.client import state_directory as states
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.locations import read_private_json, write_private_json
 from warrener.config.config_file import NO_CONFIGURATION
-from warrener.core import system
 from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.core.system.processes import list_descendants
 from warrener_services.cli.launch.other_hosts import request_handover
 
 OPTIONS_VARIABLE = "WARRENER_SERVER_JOB"
@@ -126,7 +126,7 @@ def _take_over(state: Path, job: str) -> int:
                 request_handover(state)
             session.connect()
             assert session.record is not None
-            if session.record.pid in system.list_descendants():
+            if session.record.pid in list_descendants():
                 session.keep_running()
                 session.get_gateway()
                 write_private_json(

@@ -31,7 +31,6 @@ from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.config.target_address import describe_target
-from warrener.core import system
 from warrener.core.errors import (
     InvalidSettingsError,
     StoreRejectedError,
@@ -41,6 +40,11 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.gc_tuning import end_service_imports, pause_collection
+from warrener.core.system.host import count_cpus
+from warrener.core.system.memory import get_memory_limit_bytes
+from warrener.core.system.process_settings import raise_open_file_limit
+from warrener.core.system.sockets import MAX_SOCKET_PATH_BYTES
+from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
 from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
@@ -188,7 +192,7 @@ def run_all_in_one(
         if claim.follows_crash:
             for line in describe_unclean_shutdown(SiteLayout(settings.site, settings.site_dir)):
                 _warn(line)
-        if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > system.MAX_SOCKET_PATH_BYTES:
+        if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > MAX_SOCKET_PATH_BYTES:
             settings = _use_socket_dir(settings, claim)
         return _run(_use_own_token(settings), claim, ControlServer(claim, settings.state), apps)
 
@@ -202,7 +206,7 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
     is_transient = "idle_timeout" not in settings.model_fields_set and any(map(os.environ.get, _JOB_VARIABLES))
     if is_transient or not states.is_project_state(state):
         settings = settings.model_copy(update={"idle_timeout": timedelta(0)})
-    if settings.idle_timeout and system.SUPPORTS_FORK_SERVERS:
+    if settings.idle_timeout and SUPPORTS_FORK_SERVERS:
         with suppress(OSError):  # Commands then run in their own processes.
             control.command_server_pid = start_command_server(claim, control.installation)
     return _run(settings, claim, control, ())
@@ -240,7 +244,7 @@ def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: S
             control.announce_failure(error)
             raise
 
-    system.raise_open_file_limit()
+    raise_open_file_limit()
     name = "warrener up" if claim.record.mode == "up" else "embedded server"
     return run_until_stopped(main, name=name, stop_timeout=settings.stop_timeout, level=settings.log)
 
@@ -633,8 +637,8 @@ async def _open_database(settings: Settings, control: ControlServer, *, is_up: b
         # The user's own batch system decides what the user may request there.
         defaults: dict[str, object] = {"allow_any_options": True}
         if settings.has_memory_broker:
-            cpus = settings.cpus or system.count_cpus()
-            memory = settings.memory or system.get_memory_limit_bytes()
+            cpus = settings.cpus or count_cpus()
+            memory = settings.memory or get_memory_limit_bytes()
             defaults["local_capacity"] = {"cpus": cpus, "memory": max(1, memory // MIB) * MIB}
         if await store.read(lambda tx: tx.targets.get_default()) != defaults:
             await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))

@@ -32,7 +32,7 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.system import sync_filesystem
+from warrener.core.system.files import sync_filesystem
 from warrener.files.local_access import LocalAccess
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,

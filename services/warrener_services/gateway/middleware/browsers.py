@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 from warrener.api.links import API_PREFIX
-from warrener.core.system import find_local_peer_user
+from warrener.core.system.sockets import find_local_peer_user
 from warrener_services.gateway.middleware.auth import get_header
 from warrener_services.gateway.middleware.sessions import (
     SESSION_LIFETIME,

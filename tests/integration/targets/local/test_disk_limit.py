@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.waiting import wait_until
-from warrener.core import system
 from warrener.core.errors import FailureCause
+from warrener.core.system.host import get_uptime_s
 
 pytestmark = pytest.mark.root
 
@@ -81,7 +81,7 @@ async def test_suspended_job_is_stopped_without_its_worker(disk: Path) -> None:
     (handle,) = await worker.target.list_jobs()
 
     async def has_written() -> bool:
-        await worker.target.extend_lease(handle, system.get_uptime_s() + 1)
+        await worker.target.extend_lease(handle, get_uptime_s() + 1)
         return bool((disk / "pid").read_text())
 
     await wait_until(has_written, ignore=OSError)

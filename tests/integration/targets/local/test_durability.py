@@ -7,7 +7,6 @@ import math
 import pytest
 
 from tests.contract.suites.targets import REF, shell, start_job, wait_for_end
-from warrener.core import system
 from warrener.targets import attempt_dir, runner_pool
 
 TRACING_SERVER = """
@@ -68,7 +67,7 @@ async def test_command_does_not_run_if_claim_cannot_be_synced(trace, tmp_path):
 async def test_report_of_short_job_counts_only_until_the_next_boot(trace, target, monkeypatch):
     assert (await trace("echo 1 > $WARRENER_OUTPUT"))[1] == ["command"]
     assert attempt_dir.read_exit_status(target.get_attempt_dir(REF)).exit_code == 0
-    monkeypatch.setattr(system, "BOOT_ID", "later")
+    monkeypatch.setattr(attempt_dir, "BOOT_ID", "later")
     assert attempt_dir.read_exit_status(target.get_attempt_dir(REF)) is None
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.ids import is_valid_name
-from warrener.core.system import ProcessStatus
+from warrener.core.system.processes import ProcessStatus
 from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 
