@@ -55,7 +55,7 @@ SECTIONS = {
         ("The same for all tasks of a run", f"{_FLOWS}.planning.plan:MAX_PLAN_BYTES", _USE_FILES),
         ("Size of a task's JSON output", "warrener.core.task_kinds:MAX_OUTPUT_BYTES", _USE_FILES),
         ("Size of a job's `files`", f"{_KINDS}:MAX_FILES_BYTES", "Declare them as `inputs`."),
-        ("Inputs, or outputs, of a job", f"{_KINDS}:_MAX_DECLARED_FILES", "Use a directory or a pattern."),
+        ("Inputs, or outputs, of a job", f"{_FLOWS}.spec.paths:MAX_DECLARED_FILES", "Use a directory or a pattern."),
         ("Those of them with a `*`", f"{_KINDS}:_MAX_GLOB_PATTERNS", "Group the files in directories."),
         ("Characters in a path", "warrener.files.manifest:_MAX_PATH_LENGTH", "Shorten it."),
         ("Directories in a declared path", f"{_KINDS}:_MAX_PATH_DEPTH", "Declare a directory further up."),

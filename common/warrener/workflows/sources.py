@@ -62,10 +62,11 @@ from warrener.workflows.planning.map_items import (
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.planning.unresolved_spec import build_context, render_spec
+from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import is_glob, to_star_pattern
 from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths
-from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job, prefers_project_dir
+from warrener.workflows.spec.task_kinds import JobSpec, is_job, prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError

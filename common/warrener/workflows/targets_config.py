@@ -85,12 +85,9 @@ from warrener.workflows.spec.base import (
     validate_model,
     validate_name,
 )
-from warrener.workflows.spec.task_kinds import (
-    PROGRAM_NAME_REGEX,
-    ResourcesSpec,
-    parse_batch_options,
-    validate_batch_option,
-)
+from warrener.workflows.spec.batch_options import parse_batch_options, validate_batch_option
+from warrener.workflows.spec.resources import ResourcesSpec
+from warrener.workflows.spec.task_kinds import PROGRAM_NAME_REGEX
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 if TYPE_CHECKING:

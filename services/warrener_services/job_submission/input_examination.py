@@ -66,7 +66,8 @@ from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.source_versions import SourceVersions, select_sources
-from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
+from warrener.workflows.spec.base import UNRENDERED_CONTEXT
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.input_traces import (

@@ -33,13 +33,9 @@ from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.resource_suggestions import FIRST_MEMORY_BYTES
 from warrener.workflows.planning.item_paths import ItemPath, has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
-from warrener.workflows.spec.task_kinds import (
-    JOB_VARIABLES,
-    LITERAL_FIELDS,
-    SIZED_FIELDS,
-    ResourcesSpec,
-    check_declared_path,
-)
+from warrener.workflows.spec.paths import check_declared_path
+from warrener.workflows.spec.resources import ResourcesSpec
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, SIZED_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import (
     Template,

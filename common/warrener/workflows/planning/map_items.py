@@ -22,9 +22,10 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
 from warrener.scheduling.joins import ON_NOT_FAILED, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
+from warrener.workflows.spec.base import TaskKindSpec
 from warrener.workflows.spec.control_flow import get_item_file_error
 from warrener.workflows.spec.globs import get_glob_error, list_wildcards
-from warrener.workflows.spec.task_kinds import TaskKindSpec, WorkflowDirectorySpec
+from warrener.workflows.spec.task_kinds import WorkflowDirectorySpec
 from warrener.workflows.templates.compiler import compile_expression, compile_template, render_value
 from warrener.workflows.templates.filters import (
     TemplateError,

@@ -5,6 +5,9 @@ workflow.py         the top-level fields, such as the name, parameters, defaults
 task.py             the fields that are common to all tasks
 task_parser.py      parses tasks, and applies the defaults
 task_kinds.py       the section for each kind of task, such as `env`, `stage`, `job` and `call`
+paths.py            the types of the fields that hold paths
+resources.py        a job's `resources`
+batch_options.py    a job's `target_options`
 job_files.py        the ways to write a job's `inputs` and `outputs`
 control_flow.py     `needs` and `for_each`
 placement.py        `requires`, `prefer`, `spread` and `together`

@@ -57,6 +57,8 @@ _MISPLACED_FIELD_MESSAGES = {
 """Fields that are often written in the wrong place, each with a message that says where it belongs."""
 _TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
 """The fields that all kinds of tasks share and in which templates are allowed."""
+UNRENDERED_CONTEXT = {"unrendered": True}
+"""The validation context for a spec whose templates have not been rendered yet."""
 M = TypeVar("M", bound=BaseModel)
 
 
@@ -150,3 +152,13 @@ def allow_templates(schema: dict[str, Any]) -> None:
         if name not in NON_TEMPLATE_FIELDS:
             default = {"default": field.pop("default")} if "default" in field else {}
             schema["properties"][name] = {"anyOf": [field, TypeAdapter(TemplateText).json_schema()], **default}
+
+
+class TaskKindSpec(SpecModel):
+    """The base class for the section that says what a task does, such as `stage` or `call`, and for its parts."""
+
+    model_config = ConfigDict(json_schema_extra=allow_templates)
+
+    def to_payload(self) -> dict[str, Json]:
+        """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
+        return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)

@@ -21,7 +21,8 @@ from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.workflows.spec.base import validate_model
 from warrener.workflows.spec.globs import get_glob_error, is_glob, list_glob_variables
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, check_declared_path
+from warrener.workflows.spec.paths import check_declared_path
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")

@@ -12,8 +12,10 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import get_function_name, get_map_name
 from warrener.scheduling.retries import PositiveDuration
 from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.batch_options import BatchOptions
+from warrener.workflows.spec.resources import ResourcesSpec, drop_auto_memory
 from warrener.workflows.spec.task import merge_defaults
-from warrener.workflows.spec.task_kinds import BatchOptions, ResourcesSpec, drop_auto_memory, is_job
+from warrener.workflows.spec.task_kinds import is_job
 from warrener.workflows.templates.filters import check_cpu_limit
 
 OVERRIDES_FIELD = "overrides"

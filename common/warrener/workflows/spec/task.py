@@ -45,25 +45,24 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.workflows.spec.base import SpecModel, TemplateText
+from warrener.workflows.spec.batch_options import BatchOptions
 from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, ItemRule
 from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflows.spec.params import ParamDeclarations
 from warrener.workflows.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
+from warrener.workflows.spec.resources import ResourcesSpec, drop_auto_memory
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.spec.task_kinds import (
-    BatchOptions,
     DriverSpec,
     EnvironmentTaskSpec,
     FunctionCallSpec,
     InputMode,
     OldOutputsRule,
-    ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
     WaitSpec,
     Workdir,
-    drop_auto_memory,
     get_section_name,
     get_spec_path,
 )

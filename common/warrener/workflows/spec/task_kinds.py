@@ -1,11 +1,8 @@
-"""The models for the kind-specific section of a task, such as `stage`, `call` and the fields of a job.
+"""The models for the kind-specific section of a task, such as `stage`, `call` or the fields of a job.
 
 A worker validates the payload of a dispatch with the same model that validated the definition. In a definition, strings
 may still contain templates, so the validation context `UNRENDERED_CONTEXT` skips the checks of those values. The
 rendered spec is validated again without that context.
-
-This module also defines what a job can request from its target, such as `resources: {cpus: 4, memory: 8GiB}`
-and `target_options: {partition: gpu}`.
 """
 
 from __future__ import annotations
@@ -13,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import timedelta
-from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, Self
 
 from pydantic import (
@@ -22,12 +18,9 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
-    PlainSerializer,
     PlainValidator,
     StringConstraints,
-    TypeAdapter,
     ValidationInfo,
-    WithJsonSchema,
     field_validator,
     model_validator,
 )
@@ -37,196 +30,42 @@ from warrener.core.field_types import SecretReference
 from warrener.core.ids import NAME_REGEX
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import R_SUFFIXES, build_script_command, is_url, normalize_path
-from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import (
     JsonPath,
     ValidationProblem,
     describe_value,
-    format_name,
     format_path,
     has_scheme,
-    suggest_name,
 )
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     WritableTransfer,
     load_transfer_class,
-    validate_input_url,
     validate_object_url,
 )
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
-from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
+from warrener.workflows.spec.base import TaskKindSpec, allow_templates, is_unrendered
+from warrener.workflows.spec.batch_options import (
+    BatchOptions,
+)
+from warrener.workflows.spec.paths import (
+    MAX_DECLARED_FILES,
+    DeclaredFiles,
+    OutputList,
+    RelativePath,
+    validate_relative_path,
+)
+from warrener.workflows.spec.resources import (
+    ResourcesSpec,
+)
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.spec.value_types import ValueType
 from warrener.workflows.templates import TEMPLATE_OPEN
-
-
-class TaskKindSpec(SpecModel):
-    """The base class for the section that says what a task does, such as `stage` or `call`, and for its parts."""
-
-    model_config = ConfigDict(json_schema_extra=allow_templates)
-
-    def to_payload(self) -> dict[str, Json]:
-        """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
-        return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
-
-
-MIN_RESOURCE_BYTES: Final = 1024**2
-"""A memory or disk request below this size is assumed to be missing its unit."""
-MAX_RESOURCE_BYTES: Final = 1024**5
-
-BATCH_OPTIONS: Final = (
-    "account", "begin", "cluster-constraint", "clusters", "comment", "constraint", "contiguous", "core-spec",
-    "cores-per-socket", "cpu-freq", "cpus-per-gpu", "deadline", "distribution", "exclude", "exclusive", "gpu",
-    "gpu-bind", "gpu-freq", "gpus", "gpus-per-node", "gpus-per-socket", "gpus-per-task", "gres", "gres-flags", "hint",
-    "licenses", "mail-type", "mail-user", "mcs-label", "mem-bind", "mem-per-cpu", "mem-per-gpu", "mincpus", "network",
-    "nice", "nodelist", "ntasks-per-core", "ntasks-per-gpu", "ntasks-per-node", "ntasks-per-socket", "overcommit",
-    "oversubscribe", "partition", "prefer", "profile", "qos", "reservation", "sockets-per-node", "spread-job",
-    "switches", "threads-per-core", "time-min", "tres-per-task", "use-min-nodes", "wckey",
-)  # fmt: skip
-"""The batch system options that a job may set: `gpu`, which is a GPU type, and long options of sbatch(1).
-
-The list lets a run on a laptop find a typo. It omits the options that Warrener needs for itself, such as `array`.
-"""
-_RESOURCE_BY_OPTION: Final = {
-    "mem": "memory", "cpus-per-task": "cpus", "nodes": "nodes", "ntasks": "tasks", "tmp": "disk",
-}  # fmt: skip
-_BATCH_VALUE_PATTERN: Final = re.compile(r"[A-Za-z0-9_\[(][A-Za-z0-9_.,:+@=/&|*()\[\]-]{0,255}")
-_BATCH_FLAGS: Final = ("contiguous", "exclusive", "overcommit", "oversubscribe", "spread-job", "use-min-nodes")
-
-
-def validate_batch_option(name: str, value: str) -> None:
-    """Raise `ValueError` unless `name` is a known batch system option and `value` is valid. A flag's value is empty."""
-    if name == "time":
-        raise ValueError("time is not an option; set the task's `timeout` instead")
-    if name in _RESOURCE_BY_OPTION:
-        raise ValueError(f"{name} is a resource; set `{_RESOURCE_BY_OPTION[name]}` in `resources` instead")
-    if name not in BATCH_OPTIONS:
-        advice = suggest_name(name, BATCH_OPTIONS) or "; pass it for the whole run with --batch-options"
-        raise ValueError(f"there is no option '{format_name(name)}'{advice}")
-    if not (_BATCH_VALUE_PATTERN.fullmatch(value) or (not value and name in _BATCH_FLAGS)):
-        raise ValueError(f"{format_name(value)!r} is not a valid {name}: write one word, without quotes")
-
-
-def parse_batch_options(value: Any, *, has_templates: bool = False) -> Any:
-    """Validate a job's `target_options`, and convert numbers and flags to text. Other types are left for pydantic.
-
-    With `has_templates`, only the name of an option is checked if its value has a template.
-    """
-    if not isinstance(value, dict):
-        return value
-    options = {
-        name: "" if chosen is True else str(chosen) if isinstance(chosen, int) else chosen
-        for name, chosen in value.items()
-        if chosen is not False and chosen is not None
-    }
-    for name, chosen in options.items():
-        if isinstance(chosen, str):
-            validate_batch_option(name, "template" if has_templates and TEMPLATE_OPEN in chosen else chosen)
-    return options
-
-
-def _validate_batch_options(value: Any, info: ValidationInfo) -> Any:
-    return parse_batch_options(value, has_templates=info.context == UNRENDERED_CONTEXT)
-
-
-_BATCH_OPTIONS_SCHEMA = {
-    "type": "object",
-    "propertyNames": {"enum": list(BATCH_OPTIONS)},
-    "additionalProperties": {
-        "type": ["string", "integer", "boolean", "null"],
-        "pattern": rf"^{_BATCH_VALUE_PATTERN.pattern}$|\{{\{{",
-    },
-}
-BatchOptions = Annotated[
-    dict[str, str], BeforeValidator(_validate_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)
-]
-"""A job's options for its batch system."""
-
-
-def _parse_size(value: Any) -> Any:
-    if isinstance(value, str):
-        return parse_size(value)
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise ValueError("expected a size, such as 500MB or 4GiB")  # noqa: TRY004 - pydantic collects ValueErrors
-    return value
-
-
-AUTO_MEMORY: Final = "auto"
-
-
-def drop_auto_memory(resources: Any) -> Any:
-    """Return `resources` without `memory: auto`, which becomes part of the task's policy instead."""
-    if isinstance(resources, dict) and resources.get("memory") == AUTO_MEMORY:
-        return {name: value for name, value in resources.items() if name != "memory"}
-    return resources
-
-
-def _reject_auto(value: Any) -> Any:
-    if value == AUTO_MEMORY:
-        raise ValueError("'auto' must be written in the workflow itself, without a template; use a size such as 4GiB")
-    return value
-
-
-def _require_gpu_count(value: Any) -> Any:
-    if isinstance(value, dict):
-        raise ValueError("expected the number of GPUs; set the GPU type in target_options: {gpu: a100}")  # noqa: TRY004
-    return value
-
-
-def _validate_size_range(value: int) -> int:
-    if value < MIN_RESOURCE_BYTES:
-        raise ValueError(f"{value} bytes is too small; add a unit, as in 500MB or 4GiB")
-    if value > MAX_RESOURCE_BYTES:
-        raise ValueError("must be at most 1024 TiB")
-    return value
-
-
-_SIZE_SCHEMA = {"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}
-_MEMORY_SCHEMA = {"anyOf": [_SIZE_SCHEMA, {"enum": [AUTO_MEMORY]}]}
-ByteSize = Annotated[
-    int,
-    AfterValidator(_validate_size_range),
-    BeforeValidator(_parse_size),
-    WithJsonSchema(_SIZE_SCHEMA),
-]
-"""A size in bytes, which users write with a unit."""
-
-
-class ResourcesSpec(TaskKindSpec):
-    """The resources that one attempt requests. The target's defaults apply to those that are not set."""
-
-    cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
-    """The number of CPU cores. 0.5 means half the time of one core."""
-    memory: Annotated[ByteSize, BeforeValidator(_reject_auto), WithJsonSchema(_MEMORY_SCHEMA)] | None = None
-    """The total memory for all of the job's processes, such as `8GiB`, or `auto` to derive it from earlier runs."""
-    gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
-    """The number of GPUs."""
-    disk: ByteSize | None = None
-    """The disk space for the files that the job writes."""
-    nodes: Annotated[int, Field(ge=1, le=100_000)] | None = None
-    """The number of cluster nodes. `memory`, `gpus` and `disk` apply per node."""
-    tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
-    """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
-
-    @model_validator(mode="after")
-    def _validate_task_count(self) -> Self:
-        if self.tasks is not None and self.tasks < (self.nodes or 1):
-            raise ValueError(f"{self.nodes} nodes need at least {self.nodes} tasks, got {self.tasks}")
-        return self
-
-    def to_resources(self) -> JobResources:
-        """Return the resources in the form that a target accepts."""
-        return JobResources(self.cpus, self.memory, self.gpus, self.disk, self.nodes, self.tasks)
-
-
-UNRENDERED_CONTEXT = {"unrendered": True}
-"""The validation context for a spec whose templates have not been rendered yet."""
 
 DIRECTORY_FIELDS = frozenset(
     {"directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files", "workflow_outputs"}
@@ -272,7 +111,6 @@ MAX_FILES_BYTES = 256 * 1024
 _MAX_GLOB_PATTERNS = 200
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
-_MAX_DECLARED_FILES = 10_000
 COMMAND_FIELDS: Final = ("argv", "shell", "script", "program", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
 _SCRIPT_FIELDS: Final = ("params", "log", "config")
@@ -303,114 +141,12 @@ def _reject_nul(value: str) -> str:
     return value
 
 
-def validate_relative_path(value: str, info: ValidationInfo) -> str:
-    """Check that a relative path stays inside its base directory, and return it normalized."""
-    return value if is_unrendered(info, value) else _check_relative_path(value)
-
-
-def _check_relative_path(value: str) -> str:
-    """Return a rendered path normalized. Raise `ValueError` unless it names a file inside its base directory."""
-    parts = value.split("/")
-    if "\n" in value:
-        raise ValueError(f"{value[:80]!r} contains a newline, which a file name cannot have here; rename the file")
-    if is_url(value):
-        raise ValueError(
-            "expected a path in the run directory, not a URL; to upload files, use publish or a stage task"
-        )
-    if not value or value[0] == "/" or ".." in parts or "\0" in value:
-        raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
-    if parts[-1] in ("", "."):
-        raise ValueError(f"{value[:80]!r} is a directory; add the file name")
-    return normalize_path(value)
-
-
-def _validate_declared_path(value: str, info: ValidationInfo) -> str:
-    """Check a job's input or output, and return it normalized. Only an input may be absolute or start with `../`."""
-    is_input = bool(info.context and info.context.get("is_input"))
-    return value if is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
-
-
-@lru_cache(maxsize=256)  # Rendering checks each path, and validating the result checks it again.
-def check_declared_path(value: str, *, is_input: bool) -> str:
-    """Return a rendered input or output of a job normalized. Raise `ValueError` if it is not a valid path."""
-    if not is_input or "\n" in value:
-        return _check_relative_path(value.rstrip("/") or value)
-    name = normalize_path(value)
-    if is_url(value):
-        validate_input_url(value)
-    rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
-    if not rest or ".." in rest.split("/") or "\0" in rest:
-        raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
-    return name
-
-
 ProcessText = Annotated[
     str, BeforeValidator(_coerce_to_string, json_schema_input_type=str | float | bool), AfterValidator(_reject_nul)
 ]
-RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
-_DeclaredPath = Annotated[str, AfterValidator(_validate_declared_path)]
 EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
 CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
-
-
-_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(_DeclaredPath, config={"defer_build": True})
-_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[_DeclaredPath, ...], config={"defer_build": True})
-
-
-def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
-    if isinstance(value, (list, tuple)):
-        return _PATHS_ADAPTER.validate_python(value, context=info.context)
-    return (_PATH_ADAPTER.validate_python(value, context=info.context),)
-
-
-_PathGroup = Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]
-_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(
-    dict[str, _PathGroup], config={"defer_build": True}
-)
-
-
-def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...]:
-    """Validate `inputs` or `outputs` in the form in which they are written, so that errors point to that form."""
-    context = {**(info.context or {}), "is_input": info.field_name == "inputs"}
-    if isinstance(value, dict):
-        groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=context)
-        paths = tuple(path for group in groups.values() for path in group)
-    elif isinstance(value, str):
-        paths = (_PATH_ADAPTER.validate_python(value, context=context),)
-    elif isinstance(value, (list, tuple)):
-        paths = _PATHS_ADAPTER.validate_python(value, context=context)
-    else:
-        message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
-        raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError
-    if len(paths) > _MAX_DECLARED_FILES:
-        raise ValueError(f"must have at most {_MAX_DECLARED_FILES:,} items")
-    return paths
-
-
-DeclaredFiles = Annotated[
-    tuple[str, ...],
-    PlainValidator(_validate_declared_files, json_schema_input_type=str | list[str] | dict[str, str | list[str]]),
-    PlainSerializer(list),
-]
-"""The `inputs` or `outputs` of a job: a path, a list of paths, or a mapping of names to either. The result is flat."""
-
-
-def _validate_output_list(value: Any, info: ValidationInfo) -> tuple[str, ...]:
-    """Check the form of `temporary` or `optional`. `resolve_output_list` then looks its entries up in `outputs`."""
-    if isinstance(value, bool):
-        return info.data.get("outputs", ()) if value else ()
-    entries = [value] if isinstance(value, str) else value
-    if not isinstance(entries, (list, tuple)) or not all(isinstance(entry, str) for entry in entries):
-        raise ValueError(f"expected true, or a list of names or paths of outputs, got {describe_value(value)}")
-    return tuple(map(normalize_path, entries))
-
-
-_OutputList = Annotated[
-    tuple[str, ...],
-    PlainValidator(_validate_output_list, json_schema_input_type=bool | str | list[str]),
-    PlainSerializer(list),
-]
 
 
 def _validate_script(value: str, info: ValidationInfo) -> str:
@@ -566,13 +302,13 @@ class PublishSpec(TaskKindSpec):
     """The directory to deliver to, relative to the workflow's directory, or an `s3://` URL."""
     files: Annotated[
         tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
-        Field(min_length=1, max_length=_MAX_DECLARED_FILES),
+        Field(min_length=1, max_length=MAX_DECLARED_FILES),
         OneOrMany(),
     ]
     """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
     optional: Annotated[
         tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
-        Field(max_length=_MAX_DECLARED_FILES),
+        Field(max_length=MAX_DECLARED_FILES),
         OneOrMany(),
     ] = ()
     """The results that may be missing because their tasks were skipped: files, directories, or patterns with `*`."""
@@ -865,9 +601,9 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     With `replace`, the default of a script, it starts without them, and they return if it fails. With `keep`, it finds
     them, as a command that extends a database must. `keep_directories` is like `keep`, but replaces single files.
     """
-    temporary: _OutputList = ()
+    temporary: OutputList = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
-    optional: _OutputList = ()
+    optional: OutputList = ()
     """The outputs that the job need not write: their names or paths, or `true` for all. A gather leaves them out."""
     file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
     """How `inputs` and `outputs` were written; see `job_files.py`. It is not part of a dispatch."""

@@ -40,6 +40,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.spec.base import (
     NON_TEMPLATE_FIELDS,
+    UNRENDERED_CONTEXT,
     NameSyntaxRule,
     reject_misplaced_fields,
     validate_model,
@@ -59,6 +60,7 @@ from warrener.workflows.spec.job_files import (
     resolve_output_list,
 )
 from warrener.workflows.spec.params import parse_params
+from warrener.workflows.spec.resources import drop_auto_memory
 from warrener.workflows.spec.task import (
     CACHE_OFF_REASON,
     JOB_DEFAULT_FIELDS,
@@ -72,9 +74,7 @@ from warrener.workflows.spec.task_kinds import (
     COMMAND_FIELDS,
     KIND_SPECS,
     SIZED_FIELDS,
-    UNRENDERED_CONTEXT,
     JobSpec,
-    drop_auto_memory,
     get_section_name,
     get_spec_path,
     is_job,

@@ -33,6 +33,7 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
 from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, find_exposure_problems
 from warrener.workflows.spec.base import (
+    UNRENDERED_CONTEXT,
     NameSyntaxRule,
     SpecModel,
     reject_misplaced_fields,
@@ -64,7 +65,7 @@ from warrener.workflows.spec.task import (
     WorkflowDefaultsSpec,
     validate_submit_time_template,
 )
-from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, PublishSpec
+from warrener.workflows.spec.task_kinds import PublishSpec
 from warrener.workflows.spec.task_parser import (
     TASK_NAME_RULE,
     TaskKindSpecParser,

@@ -8,7 +8,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.targets.base import JobResources
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
-from warrener.workflows.spec.task_kinds import ResourcesSpec
+from warrener.workflows.spec.resources import ResourcesSpec
 
 
 def task(resources, **fields):
