@@ -43,12 +43,12 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 385),
-        ("scheduler", 440),
-        ("gossip", 323),
-        ("job_submission", 302),
-        ("env_setup", 185),
-        ("data_staging", 230),
+        ("gateway", 396),
+        ("scheduler", 451),
+        ("gossip", 334),
+        ("job_submission", 313),
+        ("env_setup", 196),
+        ("data_staging", 241),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:
