@@ -69,6 +69,7 @@ def load_workflow_file(
     code: Upload | None = None,
     is_remote: bool = False,
     select: Selector | None = None,
+    has_python_values: bool = False,
 ) -> LoadedWorkflow:
     """Load and validate one workflow from a file.
 
@@ -82,6 +83,7 @@ def load_workflow_file(
         code: The upload that `overrides` refers to, whose files can be inputs.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
         select: Reduces a YAML workflow for a run, before its inputs are checked.
+        has_python_values: Whether a program gives the parameter values. It may set those that have no form as text.
 
     Raises:
         InvalidWorkflowError: If the file cannot be read, or the workflow is missing or invalid.
@@ -99,8 +101,9 @@ def load_workflow_file(
         workflow = find_python_workflow(path, name)
         with redirect_stdout(sys.stderr):
             return load_python_workflow(
-                workflow, read_params=read_params, check=check, overrides=overrides, is_remote=is_remote
-            )
+                workflow, read_params=read_params, check=check, overrides=overrides, is_remote=is_remote,
+                has_python_values=has_python_values,
+            )  # fmt: skip
     params: dict[str, Json] = {}
     selected: WorkflowDefinition | None = None
 
@@ -185,11 +188,12 @@ def load_python_workflow(
     overrides: Mapping[str, Json] | None = None,
     is_remote: bool = False,
     caller: CallerOptions | None = None,
+    has_python_values: bool = False,
 ) -> LoadedWorkflow:
     """Load and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
 
-    `read_params` may return Python values. With `caller`, the workflow starts with the state of this process, and a
-    mapping replaces its parameter's default, as in a call. Otherwise the two are merged.
+    With `caller`, the workflow starts with the state of this process, and the values are Python's. A mapping then
+    replaces its parameter's default, as in a call. Otherwise the two are merged.
 
     Raises:
         InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
@@ -200,6 +204,8 @@ def load_python_workflow(
     overrides = dict(overrides or {})
     arguments = None if read_params is None else read_params(builder.declare_nested_params())
     if arguments is not None and caller is None:
+        if not has_python_values:
+            builder.check_declared(arguments)
         arguments = builder.merge_defaults(arguments)
     built = builder.build(arguments, is_remote=is_remote, caller=caller)
     if overrides.pop("code", None) and "directory" not in overrides:

@@ -9,7 +9,7 @@ import hashlib
 import inspect
 import json
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -213,6 +213,15 @@ class DefinitionBuilder:
             if spec.shape is not None and spec.shape.fields and {*spec.shape.fields} != {OTHER_FIELDS}:
                 declared[name] = spec.model_copy(update={"fields": spec.shape.fields})
         return declared
+
+    def check_declared(self, names: Iterable[str]) -> None:
+        """Reject the parameters that cannot be read from an option or a file, because nothing would convert them."""
+        if problems := [
+            f"{self._location}: parameter {name}: cannot be set by an option or a file: {self._undeclared[name]}"
+            for name in names
+            if name in self._undeclared
+        ]:
+            raise InvalidWorkflowError(problems)
 
     def check_fields(self, layer: Mapping[str, Any]) -> None:
         """Reject what is unknown or invalid inside those values that are JSON."""

@@ -56,7 +56,12 @@ class WorkflowParameter:
         if self.description:
             fields = {**fields, "description": self.description}
         if self.default is not inspect.Parameter.empty:
-            return {**fields, "default": self.to_json(self.default)}
+            try:
+                return {**fields, "default": self.to_json(self.default)}
+            except SerializationError:
+                raise ValueError(
+                    "its default has no form as JSON; use a default such as None, or pass the value from Python"
+                ) from None
         return {**fields, "required": NoneType not in list_alternatives(self.hint)}
 
     def declare_shape(self) -> dict[str, Json]:

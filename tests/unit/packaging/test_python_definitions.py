@@ -286,7 +286,29 @@ def test_mapping_is_not_merged_with_a_default_whose_keys_have_no_declared_type()
         echo(rates)
 
     with pytest.raises(InvalidWorkflowError, match=r"params.rates: cannot be merged .* dict\[int, float\]"):
-        load_python_workflow(workflow(body), read_params=lambda _: {"rates": {"2030": 0.5}})
+        load_python_workflow(workflow(body), read_params=lambda _: {"rates": {"2030": 0.5}}, has_python_values=True)
+
+
+_UNSET: Any = object()
+
+
+def _take_optional_day(day: date = _UNSET) -> None:
+    echo(day)
+
+
+def test_parameter_that_cannot_be_declared_is_not_taken_from_text() -> None:
+    with pytest.raises(InvalidWorkflowError, match="parameter day: cannot be set by an option or a file: its default"):
+        load_python_workflow(workflow(_take_optional_day), read_params=lambda _: {"day": "2026-12-01"})
+
+
+@pytest.mark.parametrize(("params", "has_python_values"), [({}, False), ({"day": date(2026, 12, 1)}, True)])
+def test_parameter_that_cannot_be_declared_keeps_its_default_and_takes_python_values(
+    params: dict[str, Any], has_python_values: bool
+) -> None:
+    function = workflow(_take_optional_day)
+    assert (
+        load_python_workflow(function, read_params=lambda _: params, has_python_values=has_python_values).params == {}
+    )
 
 
 @settings(max_examples=case_count(40), deadline=None)

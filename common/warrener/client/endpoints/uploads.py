@@ -426,7 +426,9 @@ def _load(
         definition = load_workflow(path, str(workflow), overrides=fields)
         return LoadedWorkflow(definition, attachments.package, path.absolute().parent, {})
     path, name = split_workflow_name(workflow)
-    loaded = load_workflow_file(attachments.resolve_path(path), name, read_params=read_params, overrides=fields)
+    loaded = load_workflow_file(
+        attachments.resolve_path(path), name, read_params=read_params, overrides=fields, has_python_values=True
+    )
     return replace(loaded, package=loaded.package or attachments.package)
 
 

@@ -251,6 +251,7 @@ def _run_in_process(file: str, pairs: list[str], params_files: list[Path]) -> in
     workflow = find_python_workflow(path, name)
     builder = DefinitionBuilder(workflow)
     given = read_params(builder.declare_nested_params(), pairs, params_files)
+    builder.check_declared(given)
     builder.check_fields(given)
     check_working_directory(workflow, given, "run", file)
     arguments = builder.to_arguments(given)
