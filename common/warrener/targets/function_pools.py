@@ -6,10 +6,9 @@ import asyncio
 import json
 import os
 import socket
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import structlog
 
@@ -23,32 +22,39 @@ MAX_LIBRARY_SERVERS = 4
 """Each can take some hundred megabytes."""
 MAX_RUN_SERVERS = 8
 IMPORT_TIMEOUT_S = 60.0
-"""After this time, the jobs make a server's imports themselves, and show what those are doing."""
+"""After this time, the jobs make a server's imports themselves, within their timeouts, and show what those are doing.
+
+Until then every job waits, whatever its timeout. Otherwise the import would count only for the earliest calls.
+"""
 _ATTEMPT_PREFIXES = tuple(map(os.fsdecode, ATTEMPT_VARIABLES))
 
 log = structlog.get_logger(__name__)
 
 
 class _FunctionPool(RunnerPool):
-    """The runners of a server that says when it is ready. One that has failed to start is not tried again."""
+    """The runners of a server that says when it is ready. One that has failed to start is not tried again.
+
+    Attributes:
+        is_overdue: Whether the server was given up after `IMPORT_TIMEOUT_S`.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self._starting: asyncio.Task[None] | None = None
-        self._started_s = 0.0
+        self._waiters = 0
         self._is_usable = True
+        self.is_overdue = False
 
-    async def start_server(self, timeout_s: float | None = None) -> bool:
-        """Wait until the server is ready, and return whether it is. Cancelling this does not affect other jobs.
-
-        `timeout_s` counts from the server's start, so a job that asks again does not wait again.
-        """
-        if self._is_usable and not self.is_starting and (self._socket is None or has_exited(self._socket)):
+    async def start_server(self) -> bool:
+        """Wait until the server is ready, and return whether it is. Cancelling this does not affect other jobs."""
+        if self._is_usable and not self.is_starting and not self.is_ready:
             self._starting = asyncio.create_task(self._start())
-            self._started_s = time.monotonic()
         if self._starting is not None and self.is_starting:
-            remaining_s = timeout_s and max(0, self._started_s + timeout_s - time.monotonic())
-            await asyncio.wait([self._starting], timeout=remaining_s)
+            self._waiters += 1
+            try:
+                await asyncio.wait([self._starting])
+            finally:
+                self._waiters -= 1
         return self._is_usable and not self.is_starting
 
     async def _start(self) -> None:
@@ -60,6 +66,7 @@ class _FunctionPool(RunnerPool):
                 reply = await receive_reply(self._socket) if self._socket else b""
         except OSError as error:
             reply = repr(error).encode()
+            self.is_overdue = isinstance(error, TimeoutError)
         if reply != READY.encode():
             log.info("each job will import its function itself", because=reply.decode(errors="replace").strip())
             self._is_usable = False
@@ -72,6 +79,16 @@ class _FunctionPool(RunnerPool):
     def is_starting(self) -> bool:
         """Whether the server is being started."""
         return self._starting is not None and not self._starting.done()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the server can fork a runner at once."""
+        return self._is_usable and not self.is_starting and self._socket is not None and not has_exited(self._socket)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the server is being started, or a job has yet to learn that it is ready."""
+        return self.is_starting or self._waiters > 0
 
     def retire(self) -> None:
         """Close the pool for good."""
@@ -106,55 +123,71 @@ class _LibraryPool(_FunctionPool):
 class _RunPool(_FunctionPool):
     def __init__(self, parent: _LibraryPool, shared: SharedImport, env: Mapping[str, str]) -> None:
         super().__init__()
-        self._parent = parent
+        self.parent = parent
         self.run = shared.run
         self._request = {"imports": shared.imports_dir, "is_kept": shared.is_kept, "env": env}
 
     async def _create_server(self) -> None:
-        is_ready = await self._parent.start_server()
+        is_ready = await self.parent.start_server()
         with self._open_socket() as server_end:
-            if not (is_ready and self._parent.send_to_server(IMPORT, server_end)):
+            if not (is_ready and self.parent.send_to_server(IMPORT, server_end)):
                 raise OSError("the library server is not running")
         assert self._socket is not None
         await asyncio.get_running_loop().sock_sendall(self._socket, json.dumps(self._request).encode() + b"\n")
 
 
+class PoolChoice(NamedTuple):
+    """Where a function job starts.
+
+    Attributes:
+        pool: The pool, or None if the job needs a new interpreter.
+        is_import_overdue: Whether the job has to repeat an import that has exceeded `IMPORT_TIMEOUT_S`.
+    """
+
+    pool: RunnerPool | None
+    is_import_overdue: bool = False
+
+
 class FunctionPools:
-    """The pools for the function jobs of one target, by what their jobs have in common."""
+    """The pools for the function jobs of one target, by what their jobs have in common.
+
+    A shared import gets its servers even beyond their maximum numbers, if all others are just starting. Otherwise the
+    other runs would decide whether the import counts towards a call's timeout.
+    """
 
     def __init__(self, attempts: Path) -> None:
         self._attempts = attempts
         self._libraries: dict[object, _LibraryPool] = {}
         self._runs: dict[object, _RunPool] = {}
 
-    async def choose(self, job: Job) -> RunnerPool | None:
-        """Return the pool whose server has imported the most for a job, or None if it needs a new interpreter.
-
-        A job does not wait for the user's module beyond its timeout. It then imports that itself, and can time out.
-        """
+    async def choose(self, job: Job) -> PoolChoice:
+        """Wait for the imports that a job can share, and return the pool whose server has imported the most for it."""
         if job.preload is None or not SUPPORTS_FORK_SERVERS:
-            return None
+            return PoolChoice(None)
         variables = {**job.env, **job.secrets}
         own = {name: variables.pop(name) for name in [*variables] if name.startswith(_ATTEMPT_PREFIXES)}
         settings = [*job.process_settings, *([] if job.umask is None else [f"umask={job.umask}"])]
         key = (*job.argv, frozenset(variables.items()), tuple(settings), tuple(job.preload.libraries))
         shared = job.preload.shared
         run_key = (key, shared and shared._replace(is_kept=False), job.resources)
-        if (run := _touch(self._runs, run_key)) is not None and await run.start_server(job.timeout_s):
-            return run
+        if (run := _touch(self._runs, run_key)) is not None and run.is_ready:
+            return PoolChoice(run)
         if (library := _touch(self._libraries, key)) is None:
-            if not _make_room(self._libraries, MAX_LIBRARY_SERVERS):
-                return None
+            if not _make_room(self._libraries, MAX_LIBRARY_SERVERS) and shared is None:
+                return PoolChoice(None)
             # Without a level, bash would run ~/.bashrc for the socket.
             variables["SHLVL"] = variables.get("SHLVL", "").lstrip("0") or "1"
             variables["WARRENER_PRELOAD"] = json.dumps([str(self._attempts), job.preload.libraries, settings])
             library = self._libraries[key] = _LibraryPool(job.argv, variables)
         if not await library.start_server():
-            return None
-        if shared is not None and run_key not in self._runs and _make_room(self._runs, MAX_RUN_SERVERS):
-            self._runs[run_key] = _RunPool(library, shared, own)
-        run = self._runs.get(run_key)
-        return run if run is not None and await run.start_server(job.timeout_s) else library
+            return PoolChoice(None, library.is_overdue)
+        if shared is None:
+            return PoolChoice(library)
+        if (run := self._runs.get(run_key)) is None:
+            _make_room(self._runs, MAX_RUN_SERVERS)
+            run = self._runs[run_key] = _RunPool(library, shared, own)
+        run.parent = library  # An earlier one may have been retired.
+        return PoolChoice(run) if await run.start_server() else PoolChoice(library, run.is_overdue)
 
     def release_run(self, run: RunId) -> None:
         """End the servers that have imported the modules of a run."""
@@ -175,8 +208,8 @@ def _touch(pools: dict[object, Pool], key: object) -> Pool | None:
 
 
 def _make_room(pools: dict[object, Pool], maximum: int) -> bool:
-    """Retire the pool that was used longest ago, if necessary. Return whether there is room for another."""
-    if len(pools) >= maximum:
-        for key in [key for key, pool in pools.items() if not pool.is_starting][:1]:
-            pools.pop(key).retire()
+    """Retire the pools that were used longest ago, if necessary. Return whether there is room for another."""
+    excess = max(0, len(pools) + 1 - maximum)
+    for key in [key for key, pool in pools.items() if not pool.is_awaited][:excess]:
+        pools.pop(key).retire()
     return len(pools) < maximum

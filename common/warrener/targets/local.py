@@ -114,9 +114,13 @@ class LocalTarget:
         with contextlib.suppress(OSError):  # That job then reports the error.
             self._runner_pool.start_server()
 
-    async def wait_for_imports(self, job: Job) -> None:
-        """Wait until a function job could start at once. Unlike `start`, this can be cancelled."""
-        await self._function_pools.choose(job)
+    async def wait_for_imports(self, job: Job) -> bool:
+        """Wait until a function job could start at once. Unlike `start`, this can be cancelled.
+
+        Returns:
+            False if an import has exceeded `IMPORT_TIMEOUT_S`, so that the job has to repeat it.
+        """
+        return not (await self._function_pools.choose(job)).is_import_overdue
 
     def release_imports(self, run: RunId) -> None:
         """Free the processes from which the calls of a run are forked."""
@@ -306,7 +310,7 @@ class LocalTarget:
         )
         reply = b""
         for reuse in (True, False, False):  # An idle runner or the fork server may exit while handling the request.
-            pool = await self._function_pools.choose(job) or self._runner_pool
+            pool = (await self._function_pools.choose(job)).pool or self._runner_pool
             connection = pool.submit(os.fsencode(directory), request, reuse=reuse)
             with contextlib.ExitStack() as cleanup:
                 cleanup.enter_context(connection)

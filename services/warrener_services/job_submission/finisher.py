@@ -254,6 +254,7 @@ def resolve_output(  # noqa: PLR0917 - the job and what it has left
         part=part,
         resources=job.resources,
         has_auto_memory=assignment.dispatch.has_auto_memory,
+        is_import_overdue=attempt.is_import_overdue,
     )
     has_run = isinstance(ended, JobFinished) and (not ended.parts or any(step.part == "main" for step in ended.parts))
     return attempt.kind.parse_output(output, has_run=has_run)

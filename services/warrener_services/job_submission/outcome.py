@@ -26,10 +26,14 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
+from warrener.targets.function_pools import IMPORT_TIMEOUT_S
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 
+_OVERDUE_IMPORT_NOTE = (
+    f"; that includes the import of its module, which calls share only if it takes at most {IMPORT_TIMEOUT_S:g} s"
+)
 _LOST_MESSAGES: Final = {
     "lease": "the job was killed because its lease expired, and no scheduler responded within WARRENER_MAX_SUSPENSION",
     "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
@@ -52,6 +56,7 @@ def get_job_output(
     part: FailureCause | None = None,
     resources: JobResources = DEFAULT_RESOURCES,
     has_auto_memory: bool = False,
+    is_import_overdue: bool = False,
 ) -> Json:
     """Return the output of a job that succeeded. This blocks while it reads the result file from the target.
 
@@ -64,7 +69,8 @@ def get_job_output(
     if isinstance(status, JobLost):
         status = JobFinished(-signal.SIGKILL, 0.0, error=status.reason)
     if status.stop_reason == "timeout":
-        _raise_failure(FailureCause.TIMEOUT, _describe_timeout(timeout_s), status, stderr_tail)
+        note = _OVERDUE_IMPORT_NOTE if is_import_overdue else ""
+        _raise_failure(FailureCause.TIMEOUT, _describe_timeout(timeout_s) + note, status, stderr_tail)
     if status.stop_reason in _LOST_MESSAGES:
         _raise_failure(FailureCause.LOST, _LOST_MESSAGES[status.stop_reason], status, stderr_tail)
     if status.stop_reason == LIMIT_STOP_REASON:

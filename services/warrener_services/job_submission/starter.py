@@ -74,6 +74,8 @@ class Attempt(NamedTuple):
     assignment: AssignedAttempt
     kind: JobKind
     isolation: Isolation
+    is_import_overdue: bool = False
+    """Whether the job imports its module itself, because the shared import has taken too long."""
 
     @property
     def spec(self) -> JobSpec:
@@ -169,14 +171,14 @@ class JobStarter:
         job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
         is_plain = self._is_on_own_host and type(attempt.isolation) is Isolation and job.checkpoint is None
         try:
-            handle = await self._launch(attempt, job, on_staged, uses_runner=is_plain and on_staged is None)
+            attempt, handle = await self._launch(attempt, job, on_staged, uses_runner=is_plain and on_staged is None)
         except StagingDeclinedError:
-            handle = await self._launch(attempt, job, on_staged, uses_runner=False)
+            attempt, handle = await self._launch(attempt, job, on_staged, uses_runner=False)
         return LaunchedJob(attempt, _strip(assignment, job), handle, redactor)
 
     async def _launch(
         self, attempt: Attempt, job: Job, on_staged: Callable[[], None] | None, *, uses_runner: bool
-    ) -> JobHandle:
+    ) -> tuple[Attempt, JobHandle]:
         """Stage a job and give it to the target. With `uses_runner`, the runner does what it can of the file work."""
         assignment = attempt.assignment
         job = await self._stage(attempt, self.get_spec(assignment), job, may_defer=uses_runner)
@@ -185,10 +187,10 @@ class JobStarter:
         if uses_runner and job.preload is None and isinstance(host := self._files.host, LocalJobHost):
             job = replace(job, collect=host.defer_collect(assignment.ref, assignment.dispatch.project))
         if job.preload is not None and isinstance(self._target, LocalTarget):
-            await self._target.wait_for_imports(job)
+            attempt = attempt._replace(is_import_overdue=not await self._target.wait_for_imports(job))
         if not self._enforces_lease:
             assignment.parsed_spec = None  # Thousands of jobs may be queued at the target for days.
-        return await self._launcher.start(assignment, job)
+        return attempt, await self._launcher.start(assignment, job)
 
     async def reattach(self, assignment: AssignedAttempt, handle: JobHandle) -> LaunchedJob:
         """Take up a job that an earlier worker process has started. If it cannot be built again, it is killed."""

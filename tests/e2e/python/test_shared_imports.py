@@ -125,14 +125,28 @@ def test_program_that_a_rejected_import_has_detached_is_stopped(server, tmp_path
 
 
 @pytest.mark.slow
-def test_call_does_not_wait_for_a_shared_import_beyond_its_timeout(server, tmp_path):
-    # The shared import and the call wait for each other, so the call has to start while that import goes on.
-    top_level = (
-        "import time\ndef meet(own, other):\n    open(own, 'w').close()\n"
-        "    while not os.path.exists(other): time.sleep(0.05)\n"
-        f"if {IN_RUN_SERVER}: meet('importing', 'called'); meet('imported', 'called')"
-    )
-    flow = FLOW.format(top_level=top_level, expression="meet('called', 'imported')", calls=1)
+def test_shared_import_does_not_count_towards_the_timeout_of_a_call(server, tmp_path):
+    top_level = "import time\nif open('imports').read() not in ('x', 'xx'): time.sleep(5)"
+    flow = FLOW.format(top_level=top_level, expression="n", calls=2).replace("20s", "3s")
     (tmp_path / "flow.py").write_text(flow)
     Terminal(tmp_path, server.environment).check_output("run", "flow.py")
-    assert (tmp_path / "imports").read_text() == "xxxx"
+    assert (tmp_path / "imports").read_text() == "xxx"
+
+
+SHORT_IMPORT_LIMIT = """
+import sys
+if "warrener_services.cli.launch.embedded" in sys.orig_argv:
+    from warrener.targets import function_pools
+    function_pools.IMPORT_TIMEOUT_S = 2.0
+"""
+
+
+@pytest.mark.slow
+def test_import_that_hangs_ends_the_call_and_names_its_limit(tmp_path):
+    (tmp_path / "hooks").mkdir()
+    (tmp_path / "hooks/sitecustomize.py").write_text(SHORT_IMPORT_LIMIT)
+    top_level = "import time\nif open('imports').read() not in ('x', 'xx'): time.sleep(600)"
+    (tmp_path / "flow.py").write_text(FLOW.format(top_level=top_level, expression="n", calls=1).replace("20s", "1s"))
+    done = Terminal.create(tmp_path).run("run", "flow.py", PYTHONPATH=str(tmp_path / "hooks"))
+    assert done.returncode == 1
+    assert "which calls share only if it takes at most 2 s" in " ".join((done.stdout + done.stderr).split())
