@@ -100,7 +100,7 @@ WorkflowArgument = Annotated[str, typer.Argument(metavar="WORKFLOW", help="The n
 WorkflowProjectOption = Annotated[str | None, typer.Option(help="The project of the workflow.")]
 
 _INTERRUPTED_NOTE = (
-    "note: this project's unfinished runs were interrupted, and nothing is running them. "
+    "note: this project's unfinished runs were interrupted, so no more of their tasks are started. "
     "`warrener runs` lists them. To resume them, repeat the `warrener run` that started them, or start `warrener up`."
 )
 

@@ -141,6 +141,26 @@ def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
     wait_until_sync(lambda: not is_running(server))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("queries", "idle"),
+    [([], "1h"), (["runs"], "1h"), (["runs"], "0s")],
+    ids=["no server", "reader", "reader left"],
+)
+def test_down_stops_the_job_of_a_killed_server(project: Path, queries: list[str], idle: str) -> None:
+    terminal = Terminal(project, os.environ | {IDLE: idle})
+    terminal.check_output("run", "--detach", "blocking.yaml")
+    try:
+        (job,) = wait_until_sync(lambda: list_job_pids(project), timeout_s=90)
+        os.kill(get_server_pid(project), signal.SIGKILL)
+        for query in queries:
+            assert "so no more of their tasks are started" in terminal.run(query).stderr
+        assert "Stopped 1 job that an earlier server had left running" in terminal.check_output("down")
+        assert not is_running(job)
+    finally:
+        (project / "go").touch()
+
+
 NOTES = """\
 workflow: notes
 tasks:

@@ -93,26 +93,42 @@ def down() -> None:
     Detached runs are interrupted. The next command that needs a server starts a new one.
     """
     from warrener.client import state_directory as states
-    from warrener.client.local_server import find_state_dir
+    from warrener.client.local_server import find_state_dir, is_gateway_configured
     from warrener.client.remote.locations import recall_location
     from warrener.config.config_file import load_configuration
 
-    own = find_state_dir(load_configuration())
+    configuration = load_configuration()
+    own = find_state_dir(configuration)
     state = own or states.get_default_state_dir()
     server = None
-    if record := states.read_record(state):
+    orphans = 0
+    record = states.read_record(state)
+    # The workers of a fleet may be using the directory by now.
+    has_embedded_runs = (state / states.SERVER_LOG).exists() and not is_gateway_configured(configuration)
+    if record or has_embedded_runs:
         with states.hold_start_lock(state):
             if (server := states.connect_to_server(state)) and not states.stop_server(*server, "detached"):
                 raise ConflictError(
-                    f"a command or a program is running workflows on {record.description} in {state}, and would "
+                    f"a command or a program is running workflows on {server[0].description} in {state}, and would "
                     "start it again; stop that first"
                 )
+            record = server[0] if server else record
+            # After a crash, a server that only answers queries knows no jobs either. Those of `up` await its restart.
+            if has_embedded_runs and not (record and record.mode == "up"):
+                from warrener_services.cli.launch.local_jobs import stop_orphaned_jobs
+
+                orphans = stop_orphaned_jobs(configuration, state)
     remote = recall_location()
     hint = "" if own else " To stop a project's server, run this command in that project."
     if server:
         print_line(f"Stopped {server[0].description} in {state}.")
     elif not remote:
         print_line(f"No server is running in {state}.{hint}")
+    if orphans:
+        print_line(
+            f"Stopped {orphans:,} job{'' if orphans == 1 else 's'} that an earlier server had left running. "
+            "The interrupted runs continue with the next `warrener run` or `warrener up`."
+        )
     if remote:
         print_line(
             f"The server on {remote.host} exits by itself after its last run. To stop a run: warrener cancel RUN"

@@ -45,7 +45,7 @@ from warrener.core.system.memory import get_memory_limit_bytes
 from warrener.core.system.process_settings import raise_open_file_limit
 from warrener.core.system.sockets import MAX_SOCKET_PATH_BYTES
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
-from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
+from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
@@ -68,6 +68,7 @@ from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.command_server import start_command_server
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
+from warrener_services.cli.launch.local_jobs import stop_local_jobs
 from warrener_services.cli.launch.local_settings import BROKER, get_local_settings, load_local_settings
 from warrener_services.cli.launch.on_demand_workers import OnDemandWorkers
 from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
@@ -210,23 +211,6 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
         with suppress(OSError):  # Commands then run in their own processes.
             control.command_server_pid = start_command_server(claim, control.installation)
     return _run(settings, claim, control, ())
-
-
-async def _stop_local_jobs(settings: Settings) -> None:
-    """Stop the jobs on this machine. Those in Slurm use the same directory on a login node, and must continue."""
-    from warrener.core.errors import TaskFailedError
-    from warrener.files.local_access import LocalAccess
-    from warrener.targets.local import stop_all_jobs
-    from warrener.worker.startup import get_site, get_worker_name
-    from warrener.worker.targets import get_served_targets
-    from warrener_services.job_submission.launcher import is_owned_by
-    from warrener_services.job_submission.output_swap import OutputSwaps
-
-    worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
-    site = get_site(settings)
-    for ref in await stop_all_jobs(site.attempts_dir, partial(is_owned_by, worker)):
-        with suppress(OSError, TaskFailedError):  # The next worker tries again.
-            await asyncio.to_thread(OutputSwaps(site, LocalAccess(trusts_workflows=True)).roll_back, ref)
 
 
 def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: Sequence[Worker]) -> int:
@@ -426,7 +410,7 @@ class _OnDemandServices:
                 control.has_scheduler = False
                 control.envs = None
                 if not self._is_up:
-                    await _stop_local_jobs(local)
+                    await stop_local_jobs(local)
             forced_exit.cancel()
             await _announce_undelivered(self._store, control, self._started_at)
             if await _has_unfinished(self._store, None):

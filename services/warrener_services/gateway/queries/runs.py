@@ -367,11 +367,11 @@ def build_deleted_run_view(tx: Transaction, name: str) -> DeletedRunView:
 
 
 def _describe_interruption(run: RunRow, audit_entries: Iterable[RunAuditEntry], *, has_scheduler: bool) -> str:
-    """Say how to resume a run that nothing is running, or that was cancelled only because its command had ended."""
+    """Say how to resume a run that has no scheduler, or that was cancelled only because its command had ended."""
     if run.state not in FINAL_RUN_STATES and not has_scheduler:
         return (
-            "This run is interrupted: nothing is running it. To resume it, repeat its `warrener run` command, "
-            "or start `warrener up`."
+            "This run is interrupted, so no more of its tasks are started. To resume it, repeat its `warrener run` "
+            "command, or start `warrener up`."
         )
     cancels = [entry for entry in audit_entries if entry.run == run.id and entry.action == "cancel"]
     reasons = {entry.reason for entry in cancels if not entry.problem}
