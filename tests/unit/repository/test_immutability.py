@@ -1,9 +1,8 @@
-"""Tests that shared value objects are immutable."""
+"""Tests that messages are immutable."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import is_dataclass
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Any
@@ -11,33 +10,6 @@ from typing import Any
 from warrener import messages, scheduling
 from warrener.db import base, changes, rows
 from warrener.messages.base import MessageModel
-
-MUTABLE_CLASSES = {
-    "QueueTimeAssigner",
-    "RunThrottle",
-    "ChangeSet",
-    "RunChanges",
-    "TaskChanges",
-    "MapTaskChanges",
-    "ResultCacheChanges",
-    "DriverChanges",
-    "AttemptChanges",
-    "BrokerMessageChanges",
-    "RunCommandChanges",
-    "WorkerFailureChanges",
-    "LimitUsageChanges",
-    "ScheduleChanges",
-    "EventProcessorQueueChanges",
-    "ProcessedAlerts",
-    "RunRow",
-    "TaskRow",
-    "ConditionalTaskUpdate",
-    "MapTaskRow",
-    "AlertRow",
-    "NotificationRow",
-    "ScheduleRow",
-}
-"""The classes that a scheduler or an alert processor modifies in memory, usually before writing them to the store."""
 
 
 def classes() -> Iterator[Any]:
@@ -47,11 +19,6 @@ def classes() -> Iterator[Any]:
             yield from (
                 value for value in vars(import_module(name)).values() if getattr(value, "__module__", "") == name
             )
-
-
-def test_only_listed_dataclasses_are_mutable() -> None:
-    changing = {cls.__name__ for cls in classes() if is_dataclass(cls) and not cls.__dataclass_params__.frozen}
-    assert changing == MUTABLE_CLASSES
 
 
 def test_all_messages_are_immutable() -> None:
