@@ -87,7 +87,7 @@ from warrener_services.scheduler.lifecycle.admission import admit_next
 from warrener_services.scheduler.lifecycle.attempts import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.commands import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.completion import propagate_task_results
-from warrener_services.scheduler.lifecycle.reuse import send_input_queries
+from warrener_services.scheduler.lifecycle.reuse.input_helpers import send_input_queries
 from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand

@@ -45,9 +45,9 @@ from warrener_services.scheduler.lifecycle.attempts import (
     get_start_deadline,
     has_attempt_spec,
 )
-from warrener_services.scheduler.lifecycle.files import list_layers
+from warrener_services.scheduler.lifecycle.files.layers import list_layers
 from warrener_services.scheduler.lifecycle.python import serialize_page
-from warrener_services.scheduler.lifecycle.reuse import get_touch_request, list_known_inputs
+from warrener_services.scheduler.lifecycle.reuse.lookup import get_touch_request, list_known_inputs
 from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord

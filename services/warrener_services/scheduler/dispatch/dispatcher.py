@@ -47,7 +47,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
     get_auto_memory_bytes,
     has_attempt_spec,
 )
-from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall, take_lease
+from warrener_services.scheduler.lifecycle.reuse.leases import is_still_miss, recall, take_lease
 from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.state.attempts import TaskQueueLoad
 from warrener_services.scheduler.state.priority_bands import ReadyQueue

@@ -14,7 +14,8 @@ from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.grants import build_grant, grant_attempt
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.lifecycle.attempts import expire_if_late, requeue
-from warrener_services.scheduler.lifecycle.reuse import is_still_miss, preload_entries, recall
+from warrener_services.scheduler.lifecycle.reuse.entries import preload_entries
+from warrener_services.scheduler.lifecycle.reuse.leases import is_still_miss, recall
 from warrener_services.scheduler.lifecycle.sites import (
     get_required_location,
     uses_run_directory,

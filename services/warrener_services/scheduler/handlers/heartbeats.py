@@ -34,7 +34,7 @@ from warrener_services.scheduler.handlers.worker_failures import (
 )
 from warrener_services.scheduler.lifecycle.attempts import requeue
 from warrener_services.scheduler.lifecycle.python import reconcile_processes
-from warrener_services.scheduler.lifecycle.reuse import narrow_lease
+from warrener_services.scheduler.lifecycle.reuse.leases import narrow_lease
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerName
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -44,9 +44,11 @@ from warrener_services.scheduler.lifecycle.attempts import (
     requeue,
 )
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
-from warrener_services.scheduler.lifecycle.files import handle_missing_files
+from warrener_services.scheduler.lifecycle.files.recreation import handle_missing_files
 from warrener_services.scheduler.lifecycle.maps import save_page
-from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, preload_entries, record_reported_inputs
+from warrener_services.scheduler.lifecycle.reuse.entries import preload_entries
+from warrener_services.scheduler.lifecycle.reuse.lookup import handle_known_inputs
+from warrener_services.scheduler.lifecycle.reuse.results import record_reported_inputs
 from warrener_services.scheduler.lifecycle.sites import note_stored_values
 from warrener_services.scheduler.lifecycle.waits import defer_if_requested, succeed_task
 from warrener_services.scheduler.state.run_times import (

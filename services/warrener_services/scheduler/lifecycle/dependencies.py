@@ -47,13 +47,9 @@ from warrener_services.scheduler.lifecycle.environments import (
     list_unfinished_builders,
     skip_build,
 )
-from warrener_services.scheduler.lifecycle.files import (
-    apply_helper_result,
-    check_required_results,
-    check_upstream_files,
-    delete_temporary_outputs,
-    gather_inputs,
-)
+from warrener_services.scheduler.lifecycle.files.linked_items import check_required_results, gather_inputs
+from warrener_services.scheduler.lifecycle.files.preparation import apply_helper_result, check_upstream_files
+from warrener_services.scheduler.lifecycle.files.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.linked_runs import (
     apply_selection,
     check_earlier_result,
@@ -65,14 +61,11 @@ from warrener_services.scheduler.lifecycle.linked_runs import (
 )
 from warrener_services.scheduler.lifecycle.maps import advance_maps, close_map, open_map, record_item_end
 from warrener_services.scheduler.lifecycle.python import commit_state, end_history, finish_wait, record_call_end
-from warrener_services.scheduler.lifecycle.reuse import (
-    apply_answers,
-    check_cache,
-    check_input_size,
-    send_input_queries,
-    store_result,
-    wake_followers,
-)
+from warrener_services.scheduler.lifecycle.reuse.input_helpers import apply_answers, send_input_queries
+from warrener_services.scheduler.lifecycle.reuse.input_queries import check_input_size
+from warrener_services.scheduler.lifecycle.reuse.leases import wake_followers
+from warrener_services.scheduler.lifecycle.reuse.lookup import check_cache
+from warrener_services.scheduler.lifecycle.reuse.results import store_result
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick

@@ -50,9 +50,10 @@ from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
+from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.environments import pin_environment
-from warrener_services.scheduler.lifecycle.files import get_dependency_graph, get_item_needs
-from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests
+from warrener_services.scheduler.lifecycle.reuse.cached_tasks import get_pickle_scope, get_result_ticket
+from warrener_services.scheduler.lifecycle.reuse.input_queries import request_input_digests
 from warrener_services.scheduler.lifecycle.sites import pin_like_run
 from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
 from warrener_services.scheduler.state.runs import EarlierRun

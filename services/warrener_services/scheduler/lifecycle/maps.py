@@ -71,9 +71,10 @@ from warrener.workflows.spec.globs import list_glob_variables
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import cancel_task
+from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
-from warrener_services.scheduler.lifecycle.files import get_dependency_graph, load_linked_items
-from warrener_services.scheduler.lifecycle.reuse import forecast_items, preload_forecasts, reuse_forecast
+from warrener_services.scheduler.lifecycle.files.linked_items import load_linked_items
+from warrener_services.scheduler.lifecycle.reuse.forecasts import forecast_items, preload_forecasts, reuse_forecast
 from warrener_services.scheduler.lifecycle.waits import succeed_task
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short

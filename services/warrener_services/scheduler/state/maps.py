@@ -67,7 +67,7 @@ class ActiveMap:
     last_item: TaskRow | None = None
     """The most recently created item."""
     forecast_count: int = 0
-    """The number of leading items that have been considered for a forecast (see `lifecycle/reuse.py`)."""
+    """The number of leading items that have been considered for a forecast (see `lifecycle/reuse/forecasts.py`)."""
     awaited_helpers: set[int] = field(default_factory=set)
     """The tasks that examine the inputs of its next items. No item is added until they have finished."""
     is_cancelling: bool = False

@@ -15,7 +15,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import FILES_FIELD, MAX_LAYERS, UNKNOWN_MANIFEST, FilesRequest, Layer, TaskFiles
 from warrener.messages.reports import AttemptOutcome
-from warrener_services.scheduler.lifecycle import files
+from warrener_services.scheduler.lifecycle.files import layers as file_layers
 
 CACHED = job(outputs=["out"], cache=True)
 
@@ -85,8 +85,8 @@ def generate_tasks(rng: Random) -> tuple[dict[str, Any], dict[str, set[str]]]:
 def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
     index: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "MAX_UNMERGED_ITEMS", 2)
-    monkeypatch.setattr(files, "_PAGE_SIZE", 3)
+    monkeypatch.setattr(file_layers, "MAX_UNMERGED_ITEMS", 2)
+    monkeypatch.setattr(file_layers, "_PAGE_SIZE", 3)
     rng = Random(f"{SEED}:{index}")
     tasks, upstream = generate_tasks(rng)
     upstream["last"] = {*upstream}
@@ -108,7 +108,7 @@ def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
 
 
 def test_merged_inputs_include_temporary_outputs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "_PAGE_SIZE", 2)
+    monkeypatch.setattr(file_layers, "_PAGE_SIZE", 2)
     driver = FileDriver({"a": job(), "b": job(), "c": job(), "last": job(needs=["a", "b", "c"])})
     while driver.running != ["last"]:
         driver.perform(driver.running[0])
@@ -153,7 +153,7 @@ def gather(**fields: Any) -> FileDriver:
 
 @pytest.fixture
 def always_merge(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "MAX_UNMERGED_ITEMS", 0)
+    monkeypatch.setattr(file_layers, "MAX_UNMERGED_ITEMS", 0)
 
 
 @pytest.mark.usefixtures("always_merge")

@@ -1,0 +1,162 @@
+"""Asks about the inputs of jobs that have not started yet, which saves each of them a round trip of its own."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from warrener.cache.cache_keys import (
+    may_have_trace,
+)
+from warrener.cache.resolve import (
+    resolve,
+)
+from warrener.core.errors import TaskFailedError
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import (
+    TaskState,
+)
+from warrener.db.rows.results import ResultCacheEntryRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.files import (
+    MAX_QUERIES,
+    Layer,
+    hash_layers,
+)
+from warrener.scheduling.joins import JoinMode
+from warrener.workflows.planning.unresolved_spec import evaluate_when, get_unresolved_spec
+from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
+from warrener_services.scheduler.lifecycle.files.layers import list_layers
+from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
+    CachedTask,
+    compute_task_trace_id,
+    is_task_forced,
+    load_cached_task,
+    render_work,
+)
+from warrener_services.scheduler.lifecycle.reuse.entries import find_likely_result
+from warrener_services.scheduler.lifecycle.reuse.input_queries import (
+    MAX_BATCH_BYTES,
+    add_input_helper,
+    build_full_query,
+    list_trace_queries,
+    measure_query,
+    split_queries,
+)
+from warrener_services.scheduler.lifecycle.reuse.results import use_traced_result
+from warrener_services.scheduler.state.maps import ActiveMap
+from warrener_services.scheduler.state.runs import Forecast
+from warrener_services.scheduler.tick.tasks import PendingQuery
+from warrener_services.scheduler.tick.tick import Tick
+
+
+def look_ahead(tick: Tick, batch: Sequence[PendingQuery]) -> Iterator[PendingQuery]:
+    """Yield queries for the jobs that will start if those of a batch reuse the results that they are expected to.
+
+    The worker answers one only if the answers before it were as expected. It thus looks at the same files as it would
+    for one request after another, and nothing can run in between that these jobs depend on.
+    """
+    run = batch[0].row.run
+    assumed = {query.row.n: query.expected for query in batch if query.expected and query.row.parent is None}
+    if tick.runs.read(run).continues is not None:
+        return
+    pending = deque(assumed)
+    count = len(batch)
+    size_bytes = sum(map(measure_query, batch))
+    while pending:
+        for _, _, loaded in tick.tx.tasks.list_successors([TaskRef(run, pending.popleft())]):
+            row = tick.tasks.get_current(loaded)
+            if count == MAX_QUERIES or not tick.cpu.allows(row):
+                return
+            query = _forecast_successor(tick, row, assumed) if _waits_only_for(tick, row, assumed) else None
+            if query is None or query.expected is None or query.group != batch[0].group:
+                continue
+            count += 1
+            size_bytes += measure_query(query)
+            if size_bytes > MAX_BATCH_BYTES:
+                return
+            yield query
+            assumed[row.n] = query.expected
+            pending.append(row.n)
+
+
+def _waits_only_for(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCacheEntryRow]) -> bool:
+    """Return whether a task is a cached job that looks up its result as soon as some tasks have succeeded."""
+    if row.n in assumed or row.state is not TaskState.WAITING or row.parent is not None or row.kind != TaskKind.JOB:
+        return False
+    is_plain = row.policy.join is JoinMode.ALL_SUCCEEDED and not row.policy.has_start_gate
+    if not is_plain or row.spec.cache is None or row.spec.awaits or row.spec.gathers_files:
+        return False
+    edges = tick.tx.tasks.list_needs(row.ref)
+    open_conditions = [condition for n, condition in edges if n in assumed]
+    return len(open_conditions) == row.unmet_needs and not any(open_conditions)
+
+
+def _forecast_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCacheEntryRow]) -> PendingQuery | None:
+    """Return the query that a job would send after some tasks had reused these results, if it would send one."""
+    layers, merges = list_layers(tick, row, {n: result.files or "" for n, result in assumed.items()})
+    try:
+        with tick.cpu.step(row):
+            task = load_cached_task(tick, row, get_unresolved_spec(row), assumed)
+            if merges or is_task_forced(tick, row, task.spec) or not evaluate_when(task.spec, task.results):
+                return None
+            query = _forecast(tick, task, layers)
+    except TaskFailedError:
+        return None  # The task reports the error when it starts.
+    query.fields["after"] = [n for n in get_dependency_graph(tick, row.run).needs[row.n] if n in assumed]
+    return query
+
+
+def _forecast(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQuery:
+    row = task.row
+    trace_id = compute_task_trace_id(tick, task, hash_layers(layers))
+    if may_have_trace(task.spec) and (queries := list_trace_queries(tick, [(task, trace_id)])):
+        return queries[0]
+    body, work = render_work(tick, task)
+    result = find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
+    if result is not None:
+        tick.state.runs.forecasts.setdefault(row.run, {})[row.n] = Forecast(trace_id, result.key, is_traced=False)
+    return build_full_query(row, body, layers, result)
+
+
+def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[TaskRow, Mapping[str, Any]]]) -> None:
+    """Ask whether the traces of some items hold, before those items are added to their run.
+
+    Args:
+        tick: The current tick.
+        active_map: Their map. It must wait while it has `awaited_helpers`.
+        items: A row and an unresolved spec for each of them. All their dependencies have succeeded.
+    """
+    tasks: list[tuple[CachedTask, str]] = []
+    for row, spec in items:
+        with suppress(TaskFailedError):  # The item reports the error when it starts.
+            task = load_cached_task(tick, row, spec)
+            if not may_have_trace(task.spec) or is_task_forced(tick, row, spec) or "awaits" in spec["data"]:
+                return  # All items of a map are alike in this.
+            layers, merges = list_layers(tick, row)
+            if not merges and "gather" not in spec and evaluate_when(spec, task.results):
+                tasks.append((task, compute_task_trace_id(tick, task, hash_layers(layers))))
+    for batch in split_queries(list_trace_queries(tick, tasks)):
+        map_task = tick.tasks.load([active_map.row.ref])[active_map.row.ref]
+        helper = add_input_helper(tick, map_task, batch)
+        active_map.awaited_helpers.add(helper.n)
+        tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
+
+
+def preload_forecasts(tick: Tick, run: RunId, numbers: range) -> None:
+    """Read together the results that `reuse_forecast` will need for the tasks with these numbers."""
+    forecasts = tick.state.runs.forecasts.get(run, {})
+    found = (forecasts[n] for n in numbers if n in forecasts)
+    tick.results.load([forecast.key for forecast in found if forecast.inputs and forecast.inputs.digest])
+
+
+def reuse_forecast(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:
+    """Let a new item succeed if the trace that `forecast_items` has found for it holds, and return whether it does."""
+    forecasts = tick.state.runs.forecasts.get(row.run, {})
+    if row.n not in forecasts or not use_traced_result(tick, CachedTask(row, spec, {}, {}), forecasts[row.n]):
+        return False
+    del forecasts[row.n]
+    return True

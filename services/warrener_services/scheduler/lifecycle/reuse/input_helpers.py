@@ -1,0 +1,102 @@
+"""Has the helper task `T[inputs][]` answer the queries of a tick."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from pydantic import TypeAdapter, ValidationError
+
+from warrener.core.errors import FailureCause
+from warrener.core.ids import TaskRef
+from warrener.core.run_states import COUNTS_AS_FAILED
+from warrener.core.task_states import (
+    DeferredWaitType,
+    TaskState,
+)
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.files import (
+    FILES_FIELD,
+    InputDigests,
+)
+from warrener.scheduling.alerts import to_single_line
+from warrener.scheduling.stored_spec import StoredSpec
+from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST
+from warrener_services.scheduler.lifecycle.files.recreation import record_missing
+from warrener_services.scheduler.lifecycle.reuse.forecasts import look_ahead
+from warrener_services.scheduler.lifecycle.reuse.input_queries import add_input_helper, split_queries
+from warrener_services.scheduler.tick.tasks import PendingQuery
+from warrener_services.scheduler.tick.tick import Tick
+
+_MAX_REASON_LENGTH = 500
+_ANSWERS: TypeAdapter[list[InputDigests]] = TypeAdapter(list[InputDigests], config={"defer_build": True})
+
+
+def send_input_queries(tick: Tick) -> None:
+    """Add the helpers that answer this tick's queries."""
+    groups: dict[object, list[PendingQuery]] = {}
+    for query in tick.tasks.input_queries.values():
+        if query.row.wait_type is DeferredWaitType.CACHE:
+            groups.setdefault(query.group, []).append(query)
+    tick.tasks.input_queries.clear()
+    for queries in groups.values():
+        for batch in split_queries(queries):
+            helper = add_input_helper(tick, batch[0].row, [*batch, *look_ahead(tick, batch)])
+            tick.update_wait_state(helper, waiters=tuple(query.row.n for query in batch))
+            for query in batch:
+                tick.update_wait_state(query.row, awaited_helper=helper.n)
+
+
+def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
+    """Give jobs the answers of a finished helper. A job without an answer asks again, unless the helper has failed."""
+    answers: dict[int, InputDigests] = {}
+    problem = helper.message if helper.state in COUNTS_AS_FAILED else None
+    if helper.state is TaskState.SUCCEEDED:
+        with suppress(ValidationError):
+            answers = {answer.n: answer for answer in _ANSWERS.validate_json(helper.output or "")}
+        problem = None if answers.keys() & {*helper.wait_state.waiters} else "its inputs could not be examined"
+        helper.output = "null"
+    request = helper.spec
+    tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
+    forecasts = tick.state.runs.forecasts.get(helper.run, {})
+    answered = answers.keys() & forecasts.keys()
+    tick.results.load([forecasts[n].key for n in answered])  # This saves each job a query of its own.
+    for n in answered:
+        forecasts[n].inputs = answers[n].to_examined()
+    for row in waiters:
+        answer = answers.get(row.n)
+        if row.spec.reads_input_size and _is_size_query(request, row):
+            _apply_size(tick, helper, row, answer, problem)
+        elif answer is None or not (row.n in forecasts or answer.is_outdated):
+            _apply_answer(tick, helper, row, answer, problem)
+    active_map = None if helper.parent is None else tick.state.maps.get(TaskRef(helper.run, helper.parent))
+    if active_map is not None:
+        active_map.awaited_helpers.discard(helper.n)
+        tick.state.maps.mark_pending(active_map.row.ref)
+
+
+def _is_size_query(request: StoredSpec, row: TaskRow) -> bool:
+    queries = request.fields.get(FILES_FIELD, {}).get("queries", ())
+    return any(query["n"] == row.n and "needs_total_size" in query for query in queries)
+
+
+def _apply_size(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:
+    if answer is not None and answer.missing:
+        record_missing(tick, row, helper, answer.missing, "")
+    elif answer is not None and answer.size_bytes is not None:
+        tick.update_wait_state(row, input_size_bytes=answer.size_bytes)
+    elif answer is not None or problem:
+        tick.fail(row, FailureCause.ERROR, f"its inputs cannot be measured: {answer.problem if answer else problem}")
+
+
+def _apply_answer(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:
+    if answer is not None and (answer.digest or answer.change is not None):
+        tick.update_wait_state(row, input_change=answer.change or "")
+    if answer is not None and answer.missing:
+        record_missing(tick, row, helper, answer.missing, "")
+    elif answer is not None and answer.digest:
+        tick.update_wait_state(row, inputs=answer.to_examined())
+    elif problem if answer is None else answer.change is None:
+        # The job runs without the cache, and reports a missing input itself.
+        tick.update_wait_state(row, is_uncacheable=True)
+        row.cache_miss = to_single_line(answer.problem if answer else problem or "", _MAX_REASON_LENGTH)
