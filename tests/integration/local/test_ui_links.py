@@ -17,7 +17,7 @@ from warrener import Client
 from warrener.config.settings import Settings
 from warrener.local.ui_links import describe_run_page
 from warrener_services.cli.doctor.gateway_and_mail import check_public_url
-from warrener_services.cli.launch import up
+from warrener_services.cli.launch.up import banner
 
 RUN = "0" * 16
 
@@ -57,12 +57,12 @@ async def test_banner_names_the_ui_although_services_are_late(
     async def is_ready(_: object) -> bool:
         return False
 
-    monkeypatch.setattr(up, "_READY_TIMEOUT_S", 0)
+    monkeypatch.setattr(banner, "_READY_TIMEOUT_S", 0)
     async with run_gateway(settings := make_settings(tmp_path, public_url="https://example.org/w")):
-        await up._print_banner_when_ready(settings, [], [], is_ready)
+        await banner.print_banner_when_ready(settings, [], [], is_ready)
     assert "web UI      https://example.org/w (to log in: warrener ui)" in capsys.readouterr().out
-    monkeypatch.setattr(up, "_LINK_TIMEOUT_S", 0)
-    await up._print_banner_when_ready(settings, [], [], is_ready)
+    monkeypatch.setattr(banner, "_LINK_TIMEOUT_S", 0)
+    await banner.print_banner_when_ready(settings, [], [], is_ready)
     assert "web UI      not ready yet (to open it: warrener ui)" in capsys.readouterr().out
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from warrener.targets.environments.lifecycle import try_build_lock
-from warrener_services.cli.launch.up import _lock_state_dir
+from warrener_services.cli.launch.up.state_lock import lock_state_dir
 
 Held = Callable[[Path], AbstractContextManager[bool]]
 
@@ -42,7 +42,7 @@ def fork_child() -> Iterator[Callable[[], None]]:
 @pytest.mark.parametrize(
     "hold",
     [
-        _lock_state_dir,
+        lock_state_dir,
         lambda directory: try_build_lock(directory / "env"),
     ],
     ids=["up", "environment"],

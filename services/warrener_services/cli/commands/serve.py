@@ -66,7 +66,8 @@ def up(
     """Start all services on this machine, in one process."""
     begin_service_imports()
     try:
-        from warrener_services.cli.launch.up import import_services, run_all_in_one
+        from warrener_services.cli.launch.up.main import run_all_in_one
+        from warrener_services.cli.launch.up.services import import_services
 
         import_services()
     finally:

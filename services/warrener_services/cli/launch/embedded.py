@@ -38,7 +38,7 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> None:
     server_pid = os.getpid()
     exit_code = 1
     try:
-        from warrener_services.cli.launch.up import run_embedded
+        from warrener_services.cli.launch.up.main import run_embedded
 
         import_module("warrener_services.gateway.__main__")
         exit_code = run_embedded(claim, control, Path(state), Path(project))

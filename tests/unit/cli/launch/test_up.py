@@ -14,7 +14,7 @@ from warrener.config.settings import Settings
 from warrener.worker.executor import ExecutorProvider
 from warrener.worker.functions.worker import Worker
 from warrener_services.cli.launch.local_settings import load_local_settings
-from warrener_services.cli.launch.up import _load_plugin_workers
+from warrener_services.cli.launch.up.plugin_workers import load_plugin_workers
 
 
 def test_up_logs_only_warnings_unless_configured_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,10 +31,10 @@ def test_plugins_add_workers_and_broken_plugin_is_skipped(
     register_plugin(monkeypatch, "warrener.executors", "broken", "no_such_module:Provider")
     (tmp_path / "external.yaml").write_text("systems: {http-lab: {launch: 'https://lab.example.org/jobs'}}")
     monkeypatch.setenv("WARRENER_EXTERNAL_SYSTEMS", str(tmp_path / "external.yaml"))
-    assert [worker[:2] for worker in _load_plugin_workers(Settings.read(), [])] == [("external", "http-lab")]
+    assert [worker[:2] for worker in load_plugin_workers(Settings.read(), [])] == [("external", "http-lab")]
     assert "'broken' cannot be imported" in capsys.readouterr().err
     with pytest.raises(InvalidSettingsError, match="http-lab is also the name of an app"):
-        _load_plugin_workers(Settings.read(), [Worker("http-lab", code=None)])  # type: ignore[arg-type]  # Only its name counts.
+        load_plugin_workers(Settings.read(), [Worker("http-lab", code=None)])  # type: ignore[arg-type]  # Only its name counts.
 
 
 class IncompleteProvider(ExecutorProvider):
@@ -56,5 +56,5 @@ def test_plugin_that_fails_after_its_import_is_skipped(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], provider: type
 ) -> None:
     register_plugin(monkeypatch, "warrener.executors", "broken", f"{__name__}:{provider.__name__}")
-    assert _load_plugin_workers(Settings.read(), []) == []
+    assert load_plugin_workers(Settings.read(), []) == []
     assert "'broken' failed" in capsys.readouterr().err
