@@ -20,7 +20,8 @@ from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import ChoiceRequiredError, InvalidWorkflowError, TaskFailedError
 from warrener.local.embedded import is_target_remote
 from warrener.local.results import load_run_exception, load_run_result
-from warrener.local.run_progress import ProgressCallback, ProgressPrinter, RunProgress
+from warrener.local.run_progress.printer import ProgressPrinter
+from warrener.local.run_progress.updates import ProgressCallback, RunProgress
 from warrener.local.runner import run_to_end
 from warrener.local.ui_links import is_private_terminal
 from warrener.packaging.python_definitions import CallerOptions

@@ -47,7 +47,7 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.fs.safe_io import close_on_fork
 from warrener.local.published_files import has_published, list_published_files
-from warrener.local.run_progress import MAX_NAMED_FAILURES, RunFollower
+from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL
 from warrener.workflows.sources import estimate_copied_sources, find_publish_url
 

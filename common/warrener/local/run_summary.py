@@ -21,15 +21,14 @@ from warrener.core.shell_and_paths import format_command
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.local.published_files import PublishedFiles, list_published_files
-from warrener.local.run_progress import (
-    MAX_NAMED_FAILURES,
-    clean_output_line,
+from warrener.local.run_progress.follower import MAX_NAMED_FAILURES
+from warrener.local.run_progress.task_display import (
     format_logs_command,
     format_run_time,
     list_failed_tasks,
     list_own_tasks,
-    read_log_tail,
 )
+from warrener.local.run_progress.task_output import clean_output_line, read_log_tail
 
 LOG_TAIL_LINES = 20
 OMITTED_FRAMES = "  … (frames in libraries)"

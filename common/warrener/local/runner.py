@@ -32,7 +32,8 @@ from warrener.core.task_states import TaskState
 from warrener.local.embedded import Connection, connect
 from warrener.local.published_files import download_results
 from warrener.local.resuming import RunStarter, StartedRun, is_interrupted
-from warrener.local.run_progress import ProgressCallback, RunFollower
+from warrener.local.run_progress.follower import RunFollower
+from warrener.local.run_progress.updates import ProgressCallback
 from warrener.local.run_summary import RunSummary, list_all_tasks, summarize_run
 from warrener.local.ui_links import describe_run_page
 from warrener.workflows.planning.plan import RunAttributes

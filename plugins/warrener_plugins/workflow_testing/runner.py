@@ -24,7 +24,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.results import load_run_result
-from warrener.local.run_progress import read_log_tail
+from warrener.local.run_progress.task_output import read_log_tail
 from warrener.local.run_summary import summarize_run
 from warrener.packaging.python_definitions import CallerOptions, DefinitionBuilder
 from warrener.packaging.uploads import Upload, read_directory

@@ -19,12 +19,15 @@ import pytest
 
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until_sync
+from warrener.api.runs import MAX_OUTPUT_ITEMS
 from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
 from warrener.core.errors import ConflictError
 from warrener.local.resuming import RunStarter, StartedRun
-from warrener.local.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
+from warrener.local.run_progress.follower import RunFollower
+from warrener.local.run_progress.task_output import MAX_TASK_LINES
+from warrener.local.run_progress.updates import RunProgress
 from warrener.local.run_summary import summarize_run
 from warrener.local.runner import preview_run, run_to_end
 

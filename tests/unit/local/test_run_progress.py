@@ -18,17 +18,12 @@ from tests.support.scheduler_harness import call
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
 from warrener.db.rows.workers import WorkerRow
-from warrener.local.run_progress import (
-    MAX_LINE_CHARS,
-    OutputLine,
-    ProgressPrinter,
-    RunFollower,
-    RunProgress,
-    _FailureReporter,
-    _WaitExplainer,
-    clean_output_line,
-    count_progress,
-)
+from warrener.local.run_progress.follower import RunFollower, _FailureReporter
+from warrener.local.run_progress.printer import ProgressPrinter
+from warrener.local.run_progress.task_display import count_progress
+from warrener.local.run_progress.task_output import MAX_LINE_CHARS, clean_output_line
+from warrener.local.run_progress.updates import OutputLine, RunProgress
+from warrener.local.run_progress.wait_reasons import WaitExplainer
 from warrener.local.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
 from warrener_services.cli.formatting import live_view
 from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, format_return_value, render_tasks
@@ -120,7 +115,7 @@ def test_map_item_is_explained_only_after_it_has_itself_been_blocked_for_a_while
     harness = EventsHarness()
     run = harness.start_run({"first": call("absent.f"), "each": call("absent.f", for_each=[1])})
     harness.advance_and_settle()
-    explainer = _WaitExplainer(harness.client)
+    explainer = WaitExplainer(harness.client)
 
     def explain(now_s: float) -> dict[str, str]:
         explainer.update(harness.client.get_status(run), now_s)
@@ -203,7 +198,7 @@ def test_quiet_display_reports_a_stuck_task_once(
     run = harness.client.get_status(harness.start_run({"a": task}))
     assert run.counts["ready"] == 1
     harness.advance_and_settle()
-    explainer = _WaitExplainer(harness.client)
+    explainer = WaitExplainer(harness.client)
     capsys.readouterr()
     with display_progress("", quiet=True) as show:
         for now_s in (0, 4, 20, 21, 40):
@@ -249,7 +244,7 @@ def test_queued_call_is_explained_only_if_no_call_of_its_function_is_running() -
     harness = EventsHarness()
     run = harness.client.get_status(harness.start_run({"fit": call("absent.f"), "plot": call("absent.f")}))
     calls = [task.model_copy(update={"is_dynamic": True}) for task in (*run.tasks, make_task("fit-2", "running", 2))]
-    explainer = _WaitExplainer(harness.client)
+    explainer = WaitExplainer(harness.client)
     for now_s in (0, 4):
         explainer.update(run.model_copy(update={"tasks": calls}), now_s)
     assert [*explainer.reasons] == ["plot"]

@@ -154,7 +154,7 @@ def _list_returned_files(client: Client, run: str, path: str) -> list[PublishedF
 
 def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
     """Return the first failed tasks of a run, beginning with the one that made it fail."""
-    from warrener.local.run_progress import read_log_tail
+    from warrener.local.run_progress.task_output import read_log_tail
     from warrener.local.run_summary import LOG_TAIL_LINES
     from warrener_services.gateway.web.report import ReportedFailure
 

@@ -188,7 +188,7 @@ def run(
     options |= {"jobs": jobs, "profile": profile}
     options |= {"choose": choose} if choose else {}
     if detach:
-        from warrener.local.run_progress import ProgressPrinter
+        from warrener.local.run_progress.printer import ProgressPrinter
         from warrener.local.runner import start_detached
 
         on_progress = None if quiet else ProgressPrinter()

@@ -36,17 +36,16 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.published_files import PublishedFiles, download_results, find_own_upload
-from warrener.local.run_progress import (
-    ProgressCallback,
-    ProgressPrinter,
-    RunFollower,
-    RunProgress,
+from warrener.local.run_progress.follower import RunFollower
+from warrener.local.run_progress.printer import ProgressPrinter
+from warrener.local.run_progress.task_display import (
     count_progress,
     format_run_time,
     format_task_time,
     get_display_state,
     list_top_level_tasks,
 )
+from warrener.local.run_progress.updates import ProgressCallback, RunProgress
 from warrener.local.run_summary import RunSummary, summarize_run
 from warrener.local.time_left import TimeLeft
 from warrener.sdk.encoding import to_readable

@@ -33,7 +33,7 @@ from warrener.core.task_states import (
 )
 from warrener.core.timezones import get_timezone
 from warrener.files.manifest import LAUNCH_FILES_DIR
-from warrener.local.run_progress import get_display_state
+from warrener.local.run_progress.task_display import get_display_state
 from warrener.scheduling.alerts import get_alert_kind_info
 from warrener.scheduling.limits import MAX_LIMIT_VALUE
 

@@ -10,7 +10,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, job
 from warrener.api.descriptions.pilots import format_pilot, format_pilot_totals, is_short_job
 from warrener.core.task_kinds import TaskKind
-from warrener.local.run_progress import get_display_state
+from warrener.local.run_progress.task_display import get_display_state
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.usage_and_progress import PilotReport, ProgressReport, TargetJobReport
 from warrener_services.cli.formatting.runs import print_run, print_task
