@@ -1,4 +1,4 @@
-"""Loads workflows and administrators' configuration files from YAML, and reports the line of every problem.
+"""Loads a workflow from its YAML file, with the line number of every problem.
 
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 

@@ -11,7 +11,8 @@ from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.task import get_limit_family
-from warrener.workflows.targets_config import parse_targets_config, validate_jobs
+from warrener.workflows.target_plans import validate_jobs
+from warrener.workflows.targets_config import parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _TARGET_FIELDS = ("target", "program", "target_options")

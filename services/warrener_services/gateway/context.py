@@ -41,9 +41,9 @@ from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
+from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener.workflows.quotas import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener_services.gateway.audit import AuditWriter
 from warrener_services.gateway.cluster_status import (
     GossipMemberRegistry,

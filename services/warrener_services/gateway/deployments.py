@@ -66,8 +66,8 @@ from warrener.workflows.spec.schedule import (
     serialize_schedule,
     try_load_schedule,
 )
-from warrener.workflows.targets_config import diff_configs
 from warrener.workflows.yaml_reader import parse_yaml
+from warrener_services.gateway.config_diff import diff_configs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients

@@ -24,7 +24,8 @@ from warrener.targets.provider import TargetProvider, TargetTypeConfig
 from warrener.worker.targets import create_provider
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.targets_config import apply_targets, parse_targets_config
+from warrener.workflows.target_plans import apply_targets
+from warrener.workflows.targets_config import parse_targets_config
 from warrener_services.cli.doctor.targets import check_target, check_target_host
 from warrener_services.job_submission.factory import open_executor
 

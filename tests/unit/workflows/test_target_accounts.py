@@ -11,7 +11,8 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
+from warrener.workflows.target_plans import apply_targets
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, parse_targets_config
 from warrener_services.cli.doctor.targets import evaluate_accounts
 
 HPC = {"account": "per owner", "accounts": {"ada": "ada42", "bob@example.org": "chem"}}

@@ -7,13 +7,8 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.targets_config import (
-    EMPTY_TARGETS_CONFIG,
-    apply_targets,
-    diff_configs,
-    parse_targets_config,
-    validate_jobs,
-)
+from warrener.workflows.target_plans import apply_targets, validate_jobs
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, parse_targets_config
 
 HPC = {
     "defaults": {"memory": "2GiB", "timeout": "1h"},
@@ -116,25 +111,6 @@ def test_malformed_structure_is_rejected(value):
 def test_file_size_is_limited():
     many = {f"t{n}": {"init": ["x" * 500] * 20} for n in range(30)}
     assert get_problems({"targets": many}) == ("the targets file: is larger than 256 KiB",)
-
-
-def test_diff_lists_each_changed_path():
-    before = {"targets": {"hpc": {"max": {"cpus": 4, "gpus": 1}}, "old": {}}}
-    after = {"targets": {"hpc": {"max": {"cpus": 8}, "init": ["a"]}}}
-    assert diff_configs(before, after) == [
-        "~ targets.hpc.max.cpus: 4 → 8",
-        "- targets.hpc.max.gpus: 1",
-        "- targets.old: {}",
-        '+ targets.hpc.init: ["a"]',
-    ]
-    assert diff_configs(None, {}) == diff_configs(after, after) == []
-
-
-def test_diff_shows_change_at_end_of_long_value() -> None:
-    before, after = ({"allow": [*["somebody"] * 20, last]} for last in ("ada", "eve"))
-    (line,) = diff_configs(before, after)
-    old, new = line.split(" → ")
-    assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')
 
 
 @pytest.mark.parametrize(

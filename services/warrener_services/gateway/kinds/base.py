@@ -20,8 +20,8 @@ from warrener.core.validation_messages import (
 )
 from warrener.db.base import Transaction
 from warrener.events.journal import EventJournal
-from warrener.workflows.targets_config import diff_configs
 from warrener_services.gateway.callers import ApiCaller
+from warrener_services.gateway.config_diff import diff_configs
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.permissions import current_access
 

@@ -13,12 +13,12 @@ from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener.core.json_utils import dump_json
 from warrener.core.validation_messages import format_path
 from warrener.messages.turns import SHARED_FIELDS
-from warrener.workflows import targets_config
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
+from warrener.workflows.target_plans import apply_targets
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run import predict_run
 from warrener_services.gateway.permissions import current_access
@@ -62,7 +62,7 @@ async def _plan_submission(
             if any(task.policy.is_workflow_function for task in planned.tasks):
                 planned = _plan_calls(definition, planned, request.calls)
             planned = apply_task_classes(planned, files.scheduling)
-            return definition, targets_config.apply_targets(planned, files.targets)
+            return definition, apply_targets(planned, files.targets)
         raise ConflictError(f"{_TOO_LARGE_MESSAGE} (limit: {MAX_LONG_STEP_S:g} s of CPU time)")
 
     definition, planned = await asyncio.to_thread(plan)

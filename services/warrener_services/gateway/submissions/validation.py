@@ -37,11 +37,8 @@ from warrener.workflows.scheduling_policy import DEFAULT_POLICY, SchedulingPolic
 from warrener.workflows.sources import find_uses_without_directory
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.triggers import AwaitsOrProducesEntry
-from warrener.workflows.targets_config import (
-    EMPTY_TARGETS_CONFIG,
-    TargetsConfig,
-    apply_targets,
-)
+from warrener.workflows.target_plans import apply_targets
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig
 from warrener.workflows.worker_matching import get_planned_resources
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs

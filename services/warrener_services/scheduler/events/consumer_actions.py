@@ -41,12 +41,12 @@ from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, 
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.dataset_partitions import matches_partition
+from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, defer_if_slow, get_owner_rejection
 from warrener.workflows.quotas import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.spec.secrets import validate_secret_params
-from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener.workflows.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors

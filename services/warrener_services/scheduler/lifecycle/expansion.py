@@ -38,6 +38,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import TaskPolicy, parse_policy
+from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, load_active_targets
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan, add_limits
 from warrener.workflows.planning.run_admission import get_run_context
@@ -50,13 +51,8 @@ from warrener.workflows.scheduling_policy import (
     limit_priorities,
     load_active_policy,
 )
-from warrener.workflows.targets_config import (
-    EMPTY_TARGETS_CONFIG,
-    NO_ACTIVE_TARGETS,
-    TargetsConfig,
-    apply_targets,
-    load_active_targets,
-)
+from warrener.workflows.target_plans import apply_targets
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig
 from warrener_services.scheduler.state.run_times import (
     DEFAULT_DURATION_S,
     MAX_TASKS_PER_WORKFLOW,

@@ -31,8 +31,8 @@ from warrener.db.rows.drivers import DriverProcessRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.journal import SubscriptionFilter, parse_event_filter
 from warrener.scheduling.circuits import Circuit
+from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask

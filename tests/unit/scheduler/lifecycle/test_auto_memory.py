@@ -19,7 +19,8 @@ from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.scheduling.resource_suggestions import HISTORY_DAYS, suggest_memory_bytes, suggest_time_s
 from warrener.workflows.spec.task import WorkflowDefaultsSpec
 from warrener.workflows.spec.workflow import parse_workflow_spec
-from warrener.workflows.targets_config import TargetSpec, _apply_target_policy
+from warrener.workflows.target_plans import _apply_target_policy
+from warrener.workflows.targets_config import TargetSpec
 from warrener_services.cli.formatting.runs import format_suggestion
 
 MIB = 1024**2

@@ -14,7 +14,8 @@ from warrener.targets.environments.base import EnvironmentRequest
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener.workflows.targets_config import apply_targets, parse_targets_config
+from warrener.workflows.target_plans import apply_targets
+from warrener.workflows.targets_config import parse_targets_config
 
 FILES = {
     "envs/requirements.txt": "# comment\n-r base.txt\nb  # why\n-c limits.txt\n",
