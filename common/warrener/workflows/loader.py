@@ -1,4 +1,4 @@
-"""Loads a workflow from its YAML file, with the line number of every problem.
+"""Loads a workflow or an administrator's configuration from YAML, with the line number of every problem.
 
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 

@@ -328,7 +328,7 @@ async def test_copy_within_one_host_is_done_on_that_host(
 async def test_task_reports_transferred_bytes_as_progress(
     testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.data_staging.executor._PROGRESS_INTERVAL_S", 0.0)
+    monkeypatch.setattr("warrener_services.data_staging.progress._PROGRESS_INTERVAL_S", 0.0)
     write(testbed.places["one"] / "data", {"a": bytes(3_000_000), "b": bytes(1_000_000)})
     await testbed.stage(f"{testbed.urls['one']}/data/", "in/")
     assert testbed.assignment.progress is not None

@@ -35,7 +35,8 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener_plugins.s3.client import S3Client
-from warrener_services.data_staging.executor import StageExecutor, StagingProgressTracker
+from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.progress import StagingProgressTracker
 
 RUN = RunId("0123456789abcdef")
 CHUNK_BYTES = 10_000
@@ -271,7 +272,7 @@ async def test_result_is_the_final_version_and_no_intact_byte_is_fetched_twice(
 async def test_finished_items_are_fetched_again_only_if_they_have_changed(
     task: Task, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.data_staging.executor.MAX_CONCURRENT_ITEMS", 1)
+    monkeypatch.setattr("warrener_services.data_staging.item_copies.MAX_CONCURRENT_ITEMS", 1)
     destinations = {"a": "a", "b": f"file:{task.archive}/b%20b", "c": "c", "d": "d"}
     for name, to in destinations.items():
         server.put(name, DATA)

@@ -1,4 +1,4 @@
-"""Tests for parsing and validating the targets file, and for showing changes to it."""
+"""Tests for parsing and validating the targets file."""
 
 from __future__ import annotations
 

@@ -39,6 +39,7 @@ from warrener.files.transfers.base import (
     DirectoryManifest,
     ResumePoint,
     SensorFileStatus,
+    Transfer,
     TransferContext,
     TransferOwner,
     TransferredFile,
@@ -66,10 +67,13 @@ from warrener.files.transfers.receiver import (
     receive_file,
     remove_partial_files,
 )
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.project_roots import current_project
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.messages.sensors import SensorCheck
 from warrener.targets.environments.lifecycle import get_project_marker
+from warrener.workflows.spec.task_kinds import StageTaskSpec
 
 
 class LocalTransfer(DirectoryCapableTransfer):
@@ -372,3 +376,11 @@ def _commit_directory(staging: ConfinedPath, directory: ConfinedPath, paths: Seq
         empty = ConfinedPath(staging.root, (*staging.names[:-1], *filter(None, inner.split("/"))))
         with suppress(OSError), open_parent_dir(empty) as parent_fd:
             os.rmdir(empty.name, dir_fd=parent_fd)
+
+
+def get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec | SensorCheck) -> Transfer:
+    """Return the transfer for a URL of a stage task or a sensor, whose workflow may have a directory."""
+    transfer = transfers.get_for_url(url)
+    if isinstance(transfer, FileUrlTransfer):
+        return transfer.for_workflow(request.directory, request.directory_inode)
+    return transfer
