@@ -27,13 +27,7 @@ from warrener.core.task_queues import (
     qualify_with_account,
 )
 from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import (
-    MAX_PROBLEMS,
-    JsonPath,
-    ValidationProblem,
-    format_name,
-    format_problems,
-)
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name, format_problems
 from warrener.scheduling.retries import format_duration
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.definition import WorkflowDefinition

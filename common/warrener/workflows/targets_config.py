@@ -33,10 +33,7 @@ from pydantic.json_schema import SkipJsonSchema
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_queues import (
-    LOCAL_TARGET,
-    is_target_name,
-)
+from warrener.core.task_queues import LOCAL_TARGET, is_target_name
 from warrener.core.validation_messages import (
     JsonPath,
     ValidationProblem,

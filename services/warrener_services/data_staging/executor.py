@@ -36,12 +36,7 @@ from warrener.worker.transfers import TransferSuspension
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.published_outputs import (
-    RESULT_LIST,
-    check_named_results,
-    describe_publication,
-    list_requested,
-)
+from warrener.workflows.published_outputs import RESULT_LIST, check_named_results, describe_publication, list_requested
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.item_copies import ItemCopier

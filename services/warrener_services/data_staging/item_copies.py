@@ -42,11 +42,7 @@ from warrener.worker.transfers import keep_partial_files_for_retry
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.job_host import (
-    copy_into_host_store,
-    find_host_stores,
-    open_outputs_on_host,
-)
+from warrener_services.data_staging.job_host import copy_into_host_store, find_host_stores, open_outputs_on_host
 from warrener_services.data_staging.progress import StagingProgressTracker
 from warrener_services.data_staging.task_files import FinishedItem, TaskDirectoryTransfer
 from warrener_services.data_staging.task_output import build_output

@@ -8,9 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from warrener.core.sizes import format_size
-from warrener.files.transfers.base import (
-    TransferSourceFile,
-)
+from warrener.files.transfers.base import TransferSourceFile
 from warrener.scheduling.attempt_progress import update_progress
 from warrener.worker.executor import AssignedAttempt
 

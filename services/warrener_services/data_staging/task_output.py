@@ -12,9 +12,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.files.manifest import Entry, is_selected
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.published_outputs import (
-    PublishResult,
-)
+from warrener.workflows.published_outputs import PublishResult
 
 _MAX_LOGGED_PATHS: Final = 1_000
 

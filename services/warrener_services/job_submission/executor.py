@@ -1,4 +1,4 @@
-"""The executor of job tasks, which passes each attempt to the part that handles it, and recovers those of a restart."""
+"""The executor of job tasks, which passes each attempt to the part that handles it, even after a restart."""
 
 from __future__ import annotations
 

@@ -15,12 +15,7 @@ from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.task_kinds import get_function_name, get_map_name
-from warrener.core.task_states import (
-    BUILD_ROLES,
-    FINAL_TASK_STATES,
-    MONITORED_STATES,
-    TaskState,
-)
+from warrener.core.task_states import BUILD_ROLES, FINAL_TASK_STATES, MONITORED_STATES, TaskState
 from warrener.local.run_progress.task_display import (
     UNSTARTED_STATES,
     count_progress,

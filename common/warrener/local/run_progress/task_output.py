@@ -12,9 +12,7 @@ from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import NotFoundError
 from warrener.core.task_kinds import get_function_name
-from warrener.core.task_states import (
-    FINAL_TASK_STATES,
-)
+from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.local.run_progress.task_display import format_logs_command, list_own_tasks
 from warrener.local.run_progress.updates import OutputLine
 

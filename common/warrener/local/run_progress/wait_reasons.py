@@ -13,10 +13,7 @@ from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import get_function_name
-from warrener.core.task_states import (
-    DeferredWaitType,
-    TaskState,
-)
+from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.local.run_progress.task_display import UNSTARTED_STATES
 
 _EXPLAIN_AFTER_S = 3.0

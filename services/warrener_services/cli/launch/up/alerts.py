@@ -9,9 +9,7 @@ from datetime import datetime
 
 from warrener.broker.factory import open_broker
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
-from warrener.core.errors import (
-    StoreUnavailableError,
-)
+from warrener.core.errors import StoreUnavailableError
 from warrener.db.base import Store
 from warrener.runtime.ui_address import find_ui_url
 from warrener_services.cli.launch.control import ControlServer

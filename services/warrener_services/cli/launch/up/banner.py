@@ -14,10 +14,7 @@ from typing import TYPE_CHECKING
 from warrener.client import state_directory as states
 from warrener.config.settings import Settings
 from warrener.config.target_address import describe_target
-from warrener.core.errors import (
-    UnavailableError,
-    WarrenerError,
-)
+from warrener.core.errors import UnavailableError, WarrenerError
 from warrener_services.cli.launch.local_settings import get_local_settings
 from warrener_services.cli.launch.up.console import show, warn
 from warrener_services.cli.launch.up.plugin_workers import PluginWorker

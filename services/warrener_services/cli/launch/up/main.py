@@ -15,9 +15,7 @@ from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import Settings
-from warrener.core.errors import (
-    InvalidSettingsError,
-)
+from warrener.core.errors import InvalidSettingsError
 from warrener.core.system.process_settings import raise_open_file_limit
 from warrener.core.system.sockets import MAX_SOCKET_PATH_BYTES
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS

@@ -6,10 +6,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from warrener.core.errors import (
-    StoreUnavailableError,
-    WarrenerError,
-)
+from warrener.core.errors import StoreUnavailableError, WarrenerError
 from warrener.db.base import Store, Transaction
 
 _MAX_UNPROCESSED_ALERTS = 100

@@ -6,11 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.config.settings import Settings
-from warrener.core.errors import (
-    InvalidSettingsError,
-    WarrenerError,
-    describe_error,
-)
+from warrener.core.errors import InvalidSettingsError, WarrenerError, describe_error
 from warrener.plugins import PluginError
 from warrener_services.cli.launch.up.console import warn
 

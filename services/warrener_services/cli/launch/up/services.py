@@ -19,12 +19,7 @@ from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.client import state_directory as states
 from warrener.config.settings import Settings
-from warrener.core.errors import (
-    StoreRejectedError,
-    StoreUnavailableError,
-    UnavailableError,
-    WarrenerError,
-)
+from warrener.core.errors import StoreRejectedError, StoreUnavailableError, UnavailableError, WarrenerError
 from warrener.core.gc_tuning import end_service_imports, pause_collection
 from warrener.core.system.host import count_cpus
 from warrener.core.system.memory import get_memory_limit_bytes

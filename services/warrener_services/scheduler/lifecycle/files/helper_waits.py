@@ -4,14 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.core.task_states import (
-    DeferredWaitType,
-    TaskTransition,
-)
+from warrener.core.task_states import DeferredWaitType, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    FILES_FIELD,
-)
+from warrener.messages.files import FILES_FIELD
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -9,15 +9,9 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import (
-    SkipReason,
-    TaskState,
-    TaskTransition,
-)
+from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    parse_task_files,
-)
+from warrener.messages.files import parse_task_files
 from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links

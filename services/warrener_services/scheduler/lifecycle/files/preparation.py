@@ -12,17 +12,9 @@ from collections.abc import Sequence
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import (
-    FINAL_TASK_STATES,
-    TaskRole,
-    TaskState,
-    TaskTransition,
-)
+from warrener.core.task_states import FINAL_TASK_STATES, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    FILES_FIELD,
-    Layer,
-)
+from warrener.messages.files import FILES_FIELD, Layer
 from warrener.scheduling.wait_state import MergedManifest
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST, postpone, wait_for_helper

@@ -19,19 +19,10 @@ from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
-    FINAL_TASK_STATES,
-    TaskFlag,
-    TaskRole,
-    TaskState,
-    TaskTransition,
-)
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
-from warrener.messages.files import (
-    MAX_MISSING_TASKS,
-    parse_task_files,
-)
+from warrener.messages.files import MAX_MISSING_TASKS, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT

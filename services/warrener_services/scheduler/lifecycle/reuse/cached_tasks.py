@@ -6,24 +6,11 @@ from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from warrener.cache.cache_keys import (
-    PickleScope,
-    WorkKey,
-    compute_trace_id,
-    compute_work_key,
-    render_cached_spec,
-)
-from warrener.cache.resolve import (
-    Work,
-    build_work,
-    get_traced_key,
-)
+from warrener.cache.cache_keys import PickleScope, WorkKey, compute_trace_id, compute_work_key, render_cached_spec
+from warrener.cache.resolve import Work, build_work, get_traced_key
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_states import (
-    TaskFlag,
-    TaskState,
-)
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key

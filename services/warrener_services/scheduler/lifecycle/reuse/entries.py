@@ -4,15 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from warrener.cache.cache_keys import (
-    join_key,
-)
-from warrener.cache.resolve import (
-    Examine,
-    Resolution,
-    Work,
-    list_entry_keys,
-)
+from warrener.cache.cache_keys import join_key
+from warrener.cache.resolve import Examine, Resolution, Work, list_entry_keys
 from warrener.core.ids import TaskRef
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow

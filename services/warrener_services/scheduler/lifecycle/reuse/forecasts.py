@@ -7,25 +7,15 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from warrener.cache.cache_keys import (
-    may_have_trace,
-)
-from warrener.cache.resolve import (
-    resolve,
-)
+from warrener.cache.cache_keys import may_have_trace
+from warrener.cache.resolve import resolve
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
-    TaskState,
-)
+from warrener.core.task_states import TaskState
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    MAX_QUERIES,
-    Layer,
-    hash_layers,
-)
+from warrener.messages.files import MAX_QUERIES, Layer, hash_layers
 from warrener.scheduling.joins import JoinMode
 from warrener.workflows.planning.unresolved_spec import evaluate_when, get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph

@@ -10,15 +10,9 @@ from pydantic import TypeAdapter, ValidationError
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import (
-    DeferredWaitType,
-    TaskState,
-)
+from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    FILES_FIELD,
-    InputDigests,
-)
+from warrener.messages.files import FILES_FIELD, InputDigests
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST

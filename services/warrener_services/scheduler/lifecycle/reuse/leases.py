@@ -5,18 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from warrener.cache.cache_keys import (
-    join_key,
-)
-from warrener.cache.resolve import (
-    to_lease_key,
-)
+from warrener.cache.cache_keys import join_key
+from warrener.cache.resolve import to_lease_key
 from warrener.core.ids import TaskRef, get_run_shard
-from warrener.core.task_states import (
-    DeferredWaitType,
-    TaskState,
-    TaskTransition,
-)
+from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.reuse.entries import hash_entries, load_entries

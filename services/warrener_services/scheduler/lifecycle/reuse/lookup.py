@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.cache.cache_keys import (
-    compute_task_id,
-    may_have_trace,
-)
+from warrener.cache.cache_keys import compute_task_id, may_have_trace
 from warrener.cache.resolve import (
     FORCED_REASON,
     Examine,
@@ -20,18 +17,10 @@ from warrener.cache.resolve import (
     resolve,
 )
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.task_states import (
-    TaskRole,
-    TaskState,
-)
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    MAX_KNOWN_INPUTS,
-    TouchRequest,
-    hash_layers,
-    parse_task_files,
-)
+from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, hash_layers, parse_task_files
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.scheduling.wait_state import CacheMiss, ExaminedInputs
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec

@@ -5,31 +5,15 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import timedelta
 
-from warrener.cache.cache_keys import (
-    list_file_parts,
-    may_have_trace,
-)
-from warrener.cache.resolve import (
-    FORCED_REASON,
-    Reuse,
-    Work,
-    explain_miss,
-    resolve,
-    select_result_key,
-)
+from warrener.cache.cache_keys import list_file_parts, may_have_trace
+from warrener.cache.resolve import FORCED_REASON, Reuse, Work, explain_miss, resolve, select_result_key
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
-from warrener.core.task_states import (
-    NO_RESULT_REASON,
-    TaskState,
-)
+from warrener.core.task_states import NO_RESULT_REASON, TaskState
 from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import (
-    MAX_COPIED_BYTES,
-    parse_task_files,
-)
+from warrener.messages.files import MAX_COPIED_BYTES, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.wait_state import CacheHit, ExaminedInputs
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
