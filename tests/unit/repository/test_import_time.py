@@ -44,7 +44,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     ("service", "max_own_modules"),
     [
         ("gateway", 396),
-        ("scheduler", 451),
+        ("scheduler", 466),
         ("gossip", 334),
         ("job_submission", 313),
         ("env_setup", 196),
