@@ -65,6 +65,11 @@ def test_alerts_name_what_has_stopped(url: str) -> None:
     }
 
 
+def test_alert_for_a_rule_points_to_the_changelog(url: str) -> None:
+    ((text,),) = query(url, "SELECT text FROM alerts WHERE subject = 'source:lab/calm'")
+    assert text.endswith("dead letters, and can be replayed. The changelog says what to write instead.")
+
+
 def test_subscription_keeps_its_filter_but_not_its_webhook(url: str) -> None:
     ((rule,),) = query(url, "SELECT rule FROM subscriptions")
     assert json.loads(rule) == {"topics": ["data"]}

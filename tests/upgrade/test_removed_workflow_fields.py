@@ -42,6 +42,7 @@ def test_runs_fail_with_advice_that_works(database: str, tmp_path: Path, request
         assert states == ["failed", "failed", "failed", "running"]
         retry, words, child = (runs[name].id for name in ("retry", "words", "approval"))
         assert f"`warrener rerun {retry} --with FILE`" in client.get_task(retry, "flaky").message
+        assert "names it, the changelog says what to write instead" in client.get_task(retry, "flaky").message
         assert f"`warrener status {words}`" in client.get_task(child, "ship").message
 
         for run, task in ((retry, "flaky"), (words, "total"), (child, "ship")):

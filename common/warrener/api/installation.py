@@ -38,13 +38,11 @@ def _require_match(pattern: str, advice: str) -> AfterValidator:
 
 def _parse_settings(values: dict[str, Any]) -> dict[str, str]:
     """Validate settings as `warrener.toml` would contain them, and return the text of each variable."""
-    from warrener.config.settings import PLUGIN_SETTINGS, REMOVED_SETTINGS, Settings
+    from warrener.config.settings import PLUGIN_SETTINGS, Settings
 
     known = {*Settings.model_fields, *PLUGIN_SETTINGS.list_names(), *(f"{name}_file" for name in SECRET_SETTINGS)}
     for name in values:
         if name not in known:
-            if name in REMOVED_SETTINGS:
-                raise ValueError(f"{name}: {REMOVED_SETTINGS[name]}")
             raise ValueError(f"there is no setting {format_name(name)!r}{suggest_name(name, known)}")
         if name.removesuffix("_file") in _GENERATED_SETTINGS:
             raise ValueError(f"Warrener generates the setting {name}; remove it")

@@ -33,6 +33,7 @@ FORCED_REASON = "it is forced to run"
 CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
 _CHANGED_INPUTS_REASON = "its inputs changed"
 _OLD_RESULT_REASON = "its result is from an older version of Warrener"
+"""For the results from database format 1 (version 0.2), which have no `owner`."""
 
 
 class Work(NamedTuple):

@@ -170,10 +170,6 @@ class Configuration:
 
 
 def _format_unknown_key(value: ConfiguredValue, known: set[str]) -> str:
-    from warrener.config.settings import REMOVED_SETTINGS
-
-    if value.key in REMOVED_SETTINGS:
-        return f"{value.location}: {value.key}: {REMOVED_SETTINGS[value.key]}"
     hint = _suggest(value.key.lower().removeprefix(_PREFIX.lower()), known) or "; `warrener config` lists them"
     return f"{value.location}: there is no setting {value.key!r}{hint}"
 

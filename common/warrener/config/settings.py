@@ -771,12 +771,6 @@ class SchedulerSettings(CommonSettings):
         return value
 
 
-REMOVED_SETTINGS = dict.fromkeys(
-    ("archive", "archive_retention", "old_runs"),
-    "runs are no longer archived; delete the setting, and keep old runs with a longer run_retention or in backups",
-) | {"upload_quota": "uploads count for the storage quota; delete the setting, and set `quotas.storage` of the project"}
-"""The settings that earlier versions had, each with what to do instead."""
-
 _PREFIX = "WARRENER_"
 _NON_SETTING_VARIABLES = frozenset(
     f"{_PREFIX}{name}"
@@ -915,8 +909,6 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
 
 
 def _format_unknown_variable(name: str, known: Iterable[str]) -> str:
-    if advice := REMOVED_SETTINGS.get(name.removeprefix(_PREFIX).lower()):
-        return f"{name}: {advice}"
     matches = difflib.get_close_matches(name.upper(), known, n=1)
     return f"{name}: there is no such setting" + (f"; did you mean {matches[0]}?" if matches else "")
 

@@ -284,60 +284,6 @@ _FOREIGN_RESOURCE_HINTS = {
 }
 """The same for the fields of `resources`."""
 
-_REMOVED_EVENT_RULE_HINTS = {
-    "batch": "start a run for each event, or process the accumulated data in a workflow with a schedule",
-    "debounce": "write concurrency: {key: NAME, when_full: replace_waiting} in the workflow",
-    "throttle": "limit the active runs with concurrency: {key: NAME, max: N} in the workflow",
-    "drop_above": "write concurrency: {key: NAME, max: N, when_full: reject} in the workflow",
-}
-_INCLUDE_HINT = (
-    "share tasks with include: [FILE] or [{file: FILE, prefix: TEXT, params: {…}}], "
-    "or call one Python workflow from another"
-)
-_REMOVED_QUALITY_HINT = "delete it, and let the task that produces the data set fail if the data is bad"
-
-REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
-    "WorkflowFieldsSpec": {
-        "datasets": "to notice late data, schedule a workflow that awaits the data set with max_age and a timeout",
-        "workflows": _INCLUDE_HINT,
-        "inherited": "this was the definition of a child run; run its parent's workflow instead",
-        "groups": "write limits: [NAME] in the tasks, or max_parallel at the top level or in for_each",
-    },
-    "DatasetTriggerSpec": {**_REMOVED_EVENT_RULE_HINTS, "quality": _REMOVED_QUALITY_HINT},
-    "EventSourceSpec": _REMOVED_EVENT_RULE_HINTS,
-    "DatasetConditionSpec": {"quality": _REMOVED_QUALITY_HINT},
-    "ProducedDatasetSpec": {
-        "checks": "check the data in the task that has produces, and let that task fail if the data is bad",
-        "warn": "check the data in a task of its own, with allow_failure: true",
-    },
-    "SubscriptionRequest": {
-        "webhook": "poll with `warrener events read`, or write notify: URL in the workflow",
-        "secret": "delete it, because subscriptions are no longer pushed",
-        "amqp": "poll with `warrener events read`, or bind a queue to the exchange warrener.events",
-    },
-    "TaskFieldsSpec": {
-        "application": "write program: NAME",
-        "repeat": "write the loop in a Python workflow, or in the task's command",
-        "generates_tasks": "write for_each over this task's output in another task, or use a Python workflow",
-        "workflow": _INCLUDE_HINT,
-        "params": "declare parameters at the top level, where the tasks of included files see them too",
-        "abort_on": "write on_failure: fail_fast at the top level, or skip the remaining tasks with when",
-        "sets_result": "write allow_failure: true in the tasks whose failure must not fail the run",
-    },
-    "DependencySpec": {
-        "with_generated": "depend on a task that has for_each instead",
-    },
-    "ExternalJobSpec": {
-        "reads": "delete it, and add a task that converts the data if the formats differ",
-        "writes": "delete it, and add a task that converts the data if the formats differ",
-    },
-    "RetryPolicy": {
-        "change": "use the variable attempt in a template, as in {{ 'fast' if attempt > 1 else 'exact' }}",
-        "child": "delete it, because there are no child runs",
-    },
-}
-"""The workflow fields that earlier versions had, by the name of their model, each with what to write instead."""
-
 
 def convert_validation_error(
     error: ValidationError, model: type[BaseModel], path: JsonPath, other_fields: Iterable[str] = ()
@@ -359,18 +305,11 @@ def convert_validation_error(
             yield ValidationProblem((*path, *location), format_error_detail(detail)), detail["input"]
 
 
-def format_removed_field(model_name: str, field: str) -> str:
-    """Return the error for a field in `REMOVED_FIELD_HINTS`."""
-    return f"the field '{field}' has been removed; {REMOVED_FIELD_HINTS[model_name][field]}"
-
-
 def _format_unknown_field(model: type[BaseModel], location: JsonPath, other_fields: Iterable[str]) -> str:
     name = str(location[-1])
     section = location[:-1]
     known: list[str] = []
     if owner := _find_nested_model(model, section):
-        if name in REMOVED_FIELD_HINTS.get(owner.__name__, ()):
-            return format_removed_field(owner.__name__, name)
         known += list_public_fields(owner)
     if not section:
         known += other_fields

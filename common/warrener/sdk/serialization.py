@@ -562,7 +562,7 @@ class Decoder:
         from pathlib import Path
 
         original = node.get("path")
-        if node.get("is_shared"):  # Version 0.2 also stored the files that a task had written in the project.
+        if node.get("is_shared"):  # The values that version 0.2 has stored mark the files in the project like this.
             return Path(node["path"])
         is_present = isinstance(original, str) and (os.path.isfile(original) or os.path.isdir(original))
         if is_present and hash_tree(os.path.abspath(node["path"])) == get_digest(node[VALUE]):

@@ -553,7 +553,8 @@ class InputExaminer:
             named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
             added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)
             new = {name: part for name, part in new.items() if name not in added}
-        without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]  # As in version 0.2.
+        # The digests from database format 1 (version 0.2) do not cover the packages.
+        without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]
         if recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages))):
             return ""
         return describe_file_change(old, new) or "a program, package, variable or object that it uses changed"

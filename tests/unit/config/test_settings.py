@@ -103,7 +103,7 @@ def test_variables_that_jobs_receive_are_not_mistaken_for_typos(monkeypatch: pyt
     Settings.read()
 
 
-def test_removed_setting_is_rejected_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removed_setting_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_OLD_RUNS", "archive")
-    with pytest.raises(InvalidSettingsError, match="WARRENER_OLD_RUNS: runs are no longer archived; delete the"):
+    with pytest.raises(InvalidSettingsError, match="WARRENER_OLD_RUNS: there is no such setting"):
         Settings.read()

@@ -70,7 +70,7 @@ def test_definition_loads_without_adapter(entry_points: Path) -> None:
 @pytest.mark.parametrize(
     ("task", "description"),
     [
-        ({"external": {"name": "x", "reads": "csv"}}, ".external.reads: the field 'reads' has been removed; delete it"),
+        ({"external": {"name": "x", "reads": "csv"}}, ".external.reads: unknown field 'reads'"),
         ({"external": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".external.args.n: "),
         ({"external": "spool"}, ".external: "),
         ({**SPOOL, "defer": {"timeout": 1}}, ".defer: an external task always defers"),

@@ -16,7 +16,7 @@ _MAX_CHANGE_CHARS = 200
 _OPTION_LABELS = {
     "succeeded": "as succeeded",
     "skip_downstream": "without downstream tasks",
-    "fresh_items": "with fresh items",  # Only the entries of version 0.2 have this option.
+    "fresh_items": "with fresh items",  # Only the entries from database format 1 (version 0.2) have this option.
 }
 
 

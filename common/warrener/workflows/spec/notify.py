@@ -110,7 +110,8 @@ def hide_webhook_paths(definition: Mapping[str, Any]) -> dict[str, Any]:
     if "notify" in shown:
         shown["notify"] = hide(shown["notify"])
     inner = shown.get("workflows")
-    if isinstance(inner, Mapping):  # Definitions that version 0.2 stored may have these.
+    # A definition from database format 1 (version 0.2) may have sub-workflows, whose webhooks are secret too.
+    if isinstance(inner, Mapping):
         shown["workflows"] = {
             name: hide_webhook_paths(item) if isinstance(item, Mapping) else item for name, item in inner.items()
         }

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from warrener.api.admin import ConfigValueView, ObjectChange, SettingDefinition
 from warrener.config.dynamic import DYNAMIC_SETTINGS, get_retentions
-from warrener.config.settings import PLUGIN_SETTINGS, REMOVED_SETTINGS, Settings
+from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import (
@@ -96,8 +96,6 @@ async def delete_setting(request: KindRequest) -> ObjectChange:
 
 
 def _validate_setting(name: str, setting: SettingDefinition) -> None:
-    if name in REMOVED_SETTINGS:
-        raise ValueError(f"{name}: {REMOVED_SETTINGS[name]}")
     if name not in DYNAMIC_SETTINGS:
         if name in Settings.model_fields or name in PLUGIN_SETTINGS.list_names():
             raise ValueError(

@@ -25,11 +25,9 @@ from warrener.core.run_states import RunState
 from warrener.core.timezones import get_timezone, parse_datetime
 from warrener.core.users import OWNER_SEPARATOR
 from warrener.core.validation_messages import (
-    REMOVED_FIELD_HINTS,
     ValidationProblem,
     find_non_json,
     format_problems,
-    format_removed_field,
 )
 from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
@@ -96,7 +94,7 @@ def parse_entry(
             entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"]
         )
     try:
-        _reject_removed_fields(rule)
+        _validate_stored_rule(rule)
         context = found.context or {"event": _parse_event(body, rule["max_bytes"]), "headers": body["headers"]}
         with wrap_template_errors("filter"):
             if "filter" in rule and not evaluate_condition(rule["filter"], context, budget):
@@ -111,14 +109,20 @@ def parse_entry(
         return found._replace(outcome=EventDeliveryOutcome.DEAD, detail=str(error))
 
 
-def _reject_removed_fields(rule: Mapping[str, Json]) -> None:
-    """Raise `TaskFailedError` if version 0.2 has stored a rule with a field that can no longer be applied."""
-    for name in REMOVED_FIELD_HINTS["DatasetTriggerSpec"]:
-        if rule.get(name) not in (None, "announced"):  # Every stored trigger has this default for `quality`.
-            raise TaskFailedError(FailureCause.REJECTED, format_removed_field("DatasetTriggerSpec", name))
-    for name in REMOVED_FIELD_HINTS["ProducedDatasetSpec"]:
-        if rule["map"].get("announce", {}).get(name):
-            raise TaskFailedError(FailureCause.REJECTED, format_removed_field("ProducedDatasetSpec", name))
+def _validate_stored_rule(rule: Mapping[str, Json]) -> None:
+    """Raise `TaskFailedError` if a rule from database format 1 (version 0.2) has a field that cannot be applied.
+
+    A migration cannot drop such a field, because the rule would then start runs that its author has excluded.
+    """
+    announce = rule["map"].get("announce", {})
+    names = [name for name in ("batch", "debounce", "throttle", "drop_above") if rule.get(name) is not None]
+    if rule.get("quality") not in (None, "announced"):  # Every trigger of that format has this default.
+        names.append("quality")
+    names += filter(announce.get, ("checks", "warn"))
+    if names:
+        raise TaskFailedError(
+            FailureCause.REJECTED, f"the field '{names[0]}' has been removed; the changelog says what to write instead"
+        )
 
 
 def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:

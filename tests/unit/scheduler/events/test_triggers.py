@@ -218,8 +218,8 @@ def test_cycle_through_a_source_stops_with_an_alert(
         ({}, {"produces": {"dataset": "a", "checks": {"filled": "true"}}}, "checks"),
     ],
 )
-def test_removed_field_says_what_to_write(events_harness: EventsHarness, top: Any, task: Any, field: str) -> None:
-    with pytest.raises(InvalidRequestError, match=f"the field '{field}' has been removed; "):
+def test_removed_field_is_unknown(events_harness: EventsHarness, top: Any, task: Any, field: str) -> None:
+    with pytest.raises(InvalidRequestError, match=f"unknown field '{field}'"):
         events_harness.client.deploy({"workflow": "w", "tasks": {"a": call(**task)}, **top})
 
 
@@ -231,10 +231,8 @@ def test_removed_field_says_what_to_write(events_harness: EventsHarness, top: An
         ("subscriptions", {"amqp": True}, "amqp"),
     ],
 )
-def test_removed_option_says_what_to_write(
-    events_harness: EventsHarness, section: str, fields: Any, field: str
-) -> None:
-    with pytest.raises(InvalidRequestError, match=f"the field '{field}' has been removed; "):
+def test_removed_option_is_unknown(events_harness: EventsHarness, section: str, fields: Any, field: str) -> None:
+    with pytest.raises(InvalidRequestError, match=f"unknown field '{field}'"):
         events_harness.client.apply({section: {"s": fields}})
 
 
@@ -250,7 +248,7 @@ def test_stored_rule_with_a_removed_field_makes_dead_letters_until_it_is_deploye
     events_harness.transact(add_throttle)
     announce(events_harness, "a/1")
     ((text, _),) = events_harness.list_alerts("dead-letter")
-    assert "the field 'throttle' has been removed; limit the active runs with concurrency" in text
+    assert "the field 'throttle' has been removed; the changelog says what to write instead" in text
     deploy_with_trigger(events_harness, datasets="a/*")
     events_harness.client.replay("trigger/w")
     events_harness.advance_and_settle()

@@ -822,23 +822,22 @@ def test_parameter_dependent_values_are_not_static_problems() -> None:
 
 
 @pytest.mark.parametrize(
-    ("task", "top", "location", "replacement"),
+    ("task", "top", "location"),
     [
-        ({"repeat": {"max": 2}}, {}, "tasks.t.repeat", "Python"),
-        ({"generates_tasks": True}, {}, "tasks.t.generates_tasks", "Python"),
-        ({"workflow": "inner"}, {}, "tasks.t.workflow", "include"),
-        ({"abort_on": {"exit": 3}}, {}, "tasks.t.abort_on", "on_failure"),
-        ({"sets_result": True}, {}, "tasks.t.sets_result", "allow_failure"),
-        ({"needs": [{"task": "a", "with_generated": True}]}, {}, "tasks.t.needs[0].with_generated", "for_each"),
-        ({"retries": {"change": {}}}, {}, "tasks.t.retries.change", "attempt"),
-        ({}, {"workflows": {}}, "workflows", "include"),
-        ({}, {"groups": {}}, "groups", "limits"),
+        ({"repeat": {"max": 2}}, {}, "tasks.t.repeat"),
+        ({"generates_tasks": True}, {}, "tasks.t.generates_tasks"),
+        ({"workflow": "inner"}, {}, "tasks.t.workflow"),
+        ({"abort_on": {"exit": 3}}, {}, "tasks.t.abort_on"),
+        ({"sets_result": True}, {}, "tasks.t.sets_result"),
+        ({"needs": [{"task": "a", "with_generated": True}]}, {}, "tasks.t.needs[0].with_generated"),
+        ({"retries": {"change": {}}}, {}, "tasks.t.retries.change"),
+        ({}, {"workflows": {}}, "workflows"),
+        ({}, {"groups": {}}, "groups"),
     ],
 )
-def test_removed_field_is_rejected_with_its_replacement(task, top, location, replacement):
+def test_removed_field_is_unknown(task, top, location):
     problem = only_problem({"a": JOB, "t": JOB | task}, **top)
-    assert problem.startswith(f"{location}: the field '{location.rpartition('.')[2]}' has been removed; ")
-    assert replacement in problem
+    assert problem.startswith(f"{location}: unknown field '{location.rpartition('.')[2]}'")
 
 
 def test_loop_and_abort_in_other_places_get_a_hint():

@@ -79,3 +79,9 @@ WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%'
 -- The files that a script names are inputs now. That alone must not make a rerun repeat the jobs of an earlier run.
 ALTER TABLE runs ADD COLUMN lacks_script_files BOOLEAN;
 UPDATE runs SET lacks_script_files = TRUE;
+
+-- The error for a removed field no longer names its replacement, so these messages point to the changelog.
+UPDATE tasks SET message = replace(message, '`warrener validate FILE` says what', '`warrener validate FILE` names it, the changelog says what')
+WHERE message LIKE 'its workflow uses a field that Warrener 0.3 has removed;%';
+UPDATE alerts SET text = replace(text, ', which say what to write instead, and can then be replayed.', ', and can be replayed. The changelog says what to write instead.')
+WHERE kind = 'upgrade';
