@@ -19,6 +19,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
 from warrener.db import migrations
 from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.sqlite import _PAGE_CACHE_KIB
 from warrener.db.store import open_store
 from warrener.db.tables import metadata
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
@@ -196,8 +197,9 @@ def test_two_commands_back_up_and_migrate_the_embedded_database_once(
 @pytest.mark.slow
 @sqlite_only
 def test_killed_sqlite_migration_is_repeated(url: str, tmp_path: Path, install_next_version) -> None:
-    terminal = install_next_version("""
-        CREATE TABLE large AS SELECT randomblob(20000000);  -- This forces the changes out of the cache.
+    terminal = install_next_version(f"""
+        -- This forces the changes out of the cache.
+        CREATE TABLE large AS SELECT randomblob({_PAGE_CACHE_KIB * 1024 + 20_000_000});
         WITH RECURSIVE endless AS (SELECT 1 UNION ALL SELECT 1 FROM endless) SELECT count(*) FROM endless;
     """)
     with terminal.start_until("if this is interrupted, nothing is lost", "admin", "migrate"):
