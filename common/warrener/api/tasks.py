@@ -145,6 +145,13 @@ class TaskView(ResponseModel):
         return render_fields(self._get_cells())
 
 
+class TaskResultView(ResponseModel):
+    """What a task that has succeeded has left."""
+
+    output: Json = None
+    has_log: bool = Field(description="Whether its latest attempt has printed anything.")
+
+
 class TaskPage(ResponseModel):
     """A page of a run's tasks."""
 
@@ -158,6 +165,11 @@ class TaskPage(ResponseModel):
         default=None,
         description="Set only on the first page without `sort`. "
         "Pass it as `since` later to get the tasks that have changed.",
+    )
+    results: ResponseDict[TaskResultView] | None = Field(
+        default=None,
+        description="If the request had `results`, those of the first 100 succeeded tasks of the page, by name. "
+        "Tasks with `for_each` have none.",
     )
 
     def _repr_html_(self) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Literal
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.api.runs import MAX_TASKS_PER_DRIVE
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import TaskResultView, TaskView
 from warrener.client.sync_client import Client
 from warrener.core.errors import ConflictError, FailureCause, InvalidWorkflowError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
@@ -35,16 +35,19 @@ class DrivenRun:
         lease_s: How long the server waits for `poll` before it considers the program dead, and ends the run.
         warn: Shows a message to the user.
         pilots_option: How the user turns pilots on. A run with many short jobs suggests that.
+        keeps_results: Whether to fill `results`.
         **options: Further arguments for `Client.submit`.
 
     Attributes:
         id: The ID of the run.
         attempts: The number of the attempt of each task that is running, by name.
+        results: The results that have arrived with the ends of some tasks, by name. The caller removes them.
     """
 
     def __init__(
         self, connection: Connection, header: Mapping[str, Json], *,
-        driver: str, lease_s: float, warn: Callable[[str], object], pilots_option: str, **options: Any,
+        driver: str, lease_s: float, warn: Callable[[str], object], pilots_option: str,
+        keeps_results: bool = False, **options: Any,
     ) -> None:  # fmt: skip
         self._client = connection.client
         self._driver_name = driver
@@ -57,6 +60,8 @@ class DrivenRun:
         """The fields and the code of each task that the run is not known to have."""
         self._active = set[str]()
         self.attempts: dict[str, int] = {}
+        self.results: dict[str, TaskResultView] = {}
+        self._keeps_results = keeps_results
         self._has_expired = False
         self._ends: dict[str, TaskView | str] = {}
         self._driver: TaskView | None = None
@@ -89,10 +94,21 @@ class DrivenRun:
         Returns:
             Each task that has ended since the last call, or the reason why the run has not accepted it.
         """
+        return self._exchange(self._read_changes, self._drive)
+
+    def receive(self) -> dict[str, TaskView | str]:
+        """Do the first half of `poll`, which collects results. Tasks that replace these can then join the `send`."""
+        return self._exchange(self._read_changes)
+
+    def send(self) -> dict[str, TaskView | str]:
+        """Do the second half of `poll`, which sends new tasks and renews the lease. It must follow a `receive`."""
+        return self._exchange(self._drive)
+
+    def _exchange(self, *steps: Callable[[], None]) -> dict[str, TaskView | str]:
         if time.monotonic() >= self._retry_at_s:
             try:
-                self._read_changes()
-                self._drive()
+                for step in steps:
+                    step()
             except UnavailableError as error:
                 self._retry_at_s = time.monotonic() + RETRY_DELAY_S
                 self._warn_once(f"Waiting for the Warrener server: {error}")
@@ -127,7 +143,9 @@ class DrivenRun:
         cursor = None
         while True:
             try:
-                page = self._client.list_tasks(self.id, since=self._cursor, after=after, limit=MAX_PAGE_SIZE)
+                page = self._client.list_tasks(
+                    self.id, since=self._cursor, after=after, limit=MAX_PAGE_SIZE, results=self._keeps_results
+                )
             except ConflictError as error:
                 raise WarrenerError("the database was restored from a backup; start the program again") from error
             for task in page.tasks:
@@ -136,6 +154,8 @@ class DrivenRun:
                     self._driver = task
                 elif task.state in FINAL_TASK_STATES and task.name in self._active:
                     self._end_task(task.name, task)
+                    if page.results and task.name in page.results:
+                        self.results[task.name] = page.results[task.name]
                 elif task.state in _EXECUTING_STATES:
                     self.attempts[task.name] = task.attempt
                 else:

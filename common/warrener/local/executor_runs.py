@@ -7,6 +7,10 @@ Three threads do the work, so that no transfer and no callback delays the run's 
 the stored values of each call. The *driver* then adds it to the run, and polls for its end. The *collector* forwards
 its output, downloads its result and completes its future.
 
+A request costs the server more than a short call does. The driver therefore replaces all calls that have ended with one
+request, and waits a moment for the sender to prepare them. Its poll also brings their values, so the collector needs no
+request for a call that has succeeded silently with a small value.
+
 If the program has been stopped for longer than the lease, the server has ended the run, but has let the running calls
 finish. The driver collects those, and continues with the others in a new run.
 """
@@ -31,7 +35,7 @@ from queue import Empty, SimpleQueue
 from tempfile import mkdtemp
 from typing import Any, Literal, TypeVar
 
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import TaskResultView, TaskView
 from warrener.client.caller_key import get_caller_key
 from warrener.client.sync_client import Client
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError, UnavailableError, WarrenerError
@@ -44,7 +48,7 @@ from warrener.fs.python_projects import find_project_root
 from warrener.local.driven_runs import RETRY_DELAY_S, DrivenRun, RunResult
 from warrener.local.embedded import connect
 from warrener.local.executor_arguments import CallEncoder, EncodedCall, ValueSender
-from warrener.local.results import load_call_result
+from warrener.local.results import load_call_result, load_value
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
 from warrener.sdk.executor_calls import InitializerError
 from warrener.sdk.task_fields import FieldBuilder
@@ -57,6 +61,7 @@ LEASE_S = 120.0
 _DRIVER_TASK = "executor"
 _MIN_POLL_S = 0.02
 _MAX_POLL_S = 2.0
+_SENDER_WAIT_S = 0.02
 _OUTPUT_POLL_S = 0.25
 """The time between two requests for the output of running calls, which take turns."""
 _VALUE_RENEWAL_S = 5.0
@@ -177,6 +182,7 @@ class ExecutorRun:
                 lease_s=LEASE_S,
                 warn=log.warning,
                 pilots_option="pilots=4 to the Executor",
+                keeps_results=True,
             )
             self._runs = [self._start_run()]
             """The last one gets the new calls. The others have expired."""
@@ -202,6 +208,9 @@ class ExecutorRun:
         self._notes = set[str | None]()
         """The warnings of calls that have been shown."""
         self._to_send = SimpleQueue[_Call | None]()
+        self._unprepared = 0
+        """The number of calls that the sender has yet to pass on."""
+        self._prepared = threading.Condition(self._lock)
         self._to_add = deque[_Call]()
         self._to_collect = SimpleQueue[Callable[[], None] | None]()
         self._wakeups = SimpleQueue[None]()  # Unlike an event, it can be used by a finalizer.
@@ -286,7 +295,12 @@ class ExecutorRun:
                 if call.future.set_running_or_notify_cancel():
                     self._active[call.name] = call
                     self._sent.add(call.name)
-                    self._to_send.put(call)
+                    self._queue_for_sender(call)
+
+    def _queue_for_sender(self, call: _Call) -> None:
+        with self._lock:
+            self._unprepared += 1
+            self._to_send.put(call)
 
     def _take_pending(self) -> list[Future[Any]]:
         futures = [call.future for call in self._pending.values()]
@@ -353,7 +367,10 @@ class ExecutorRun:
             self._to_collect.put(partial(self._complete, call, None, error))
         else:
             self._to_add.append(call)
-            self._wakeups.put(None)
+        with self._lock:
+            self._unprepared -= 1
+            self._prepared.notify()
+        self._wakeups.put(None)
         return True
 
     def _renew_values(self) -> None:
@@ -407,12 +424,20 @@ class ExecutorRun:
                     self._wakeups.get_nowait()
 
     def _poll(self) -> bool:
-        """Add the new calls to the run, pass on those that have ended, and return whether there were any."""
-        has_changed = bool(self._to_add)
+        """Pass on the calls that have ended, add new ones to the run, and return whether there were any."""
+        has_changed = self._exchange(DrivenRun.receive)
+        with self._lock:
+            self._prepared.wait_for(lambda: not self._unprepared, _SENDER_WAIT_S)
         while self._to_add:
             self._add(self._to_add.popleft())
+            has_changed = True
+        return self._exchange(DrivenRun.send) or has_changed
+
+    def _exchange(self, step: Callable[[DrivenRun], Mapping[str, TaskView | str]]) -> bool:
+        """Take a step in each run, fill the places that are free afterwards, and return whether a call has ended."""
+        has_changed = False
         for run in [*self._runs]:
-            for name, end in run.poll().items():
+            for name, end in step(run).items():
                 self._handle_end(run, self._active[name], end)
                 has_changed = True
         self._runs = [run for run in self._runs if run.has_tasks or run is self._runs[-1]]
@@ -430,12 +455,12 @@ class ExecutorRun:
             if run is self._runs[-1]:
                 self._runs.append(self._retry(self._start_run))
                 log.info("Run %s has expired while the program was stopped, so run %s continues it.", run.id, self.id)
-            self._to_send.put(call)
+            self._queue_for_sender(call)
             return
         if not isinstance(end, str) and end.state is TaskState.SUCCEEDED:
             with self._lock:  # A failure keeps its place until it is collected, because it may break the executor.
                 self._sent.discard(call.name)
-        self._to_collect.put(partial(self._collect, run.id, call, end))
+        self._to_collect.put(partial(self._collect, run.id, call, end, run.results.pop(call.name, None)))
 
     # ── The collector ──
 
@@ -466,21 +491,25 @@ class ExecutorRun:
                     call.output.forward(attempts[call.name], has_ended=False)
                 return
 
-    def _collect(self, run: str, call: _Call, end: TaskView | str) -> None:
+    def _collect(self, run: str, call: _Call, end: TaskView | str, result: TaskResultView | None) -> None:
         if isinstance(end, str):
             self._complete(call, None, TaskFailedError(FailureCause.REJECTED, f"{call.name}: {end}"))
             return
+        is_silent = result is not None and not result.has_log and end.attempt == 1
         try:
-            if call.output is not None and not end.cache_hit:
+            if call.output is not None and not (end.cache_hit or is_silent):
                 self._retry(partial(call.output.forward, end.attempt, has_ended=True))
         except WarrenerError as problem:
             log.warning("Cannot read the output of %s/%s: %s", run, call.name, problem)
         if end.has_note and end.message not in self._notes:
             self._notes.add(end.message)
             log.warning("Task %s: %s", call.name, end.message)
-        value = None
+        value = error = None
         try:
-            value, error = self._retry(partial(load_call_result, self._client, run, call.name))
+            if result is None:
+                value, error = self._retry(partial(load_call_result, self._client, run, call.name))
+            else:
+                value = self._retry(partial(load_value, self._client, run, result.output))
             if error is not None:
                 error = self._convert_error(run, end, error)
         except BaseException as problem:  # noqa: BLE001 - the future raises it, and unpickling can raise anything

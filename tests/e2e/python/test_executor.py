@@ -21,6 +21,7 @@ import pytest
 from tests.support import executor_uses
 from tests.support.waiting import wait_until_sync
 from warrener import Client, Executor, InvalidWorkflowError, workflow
+from warrener.local import executor_runs
 from warrener.local.embedded import Connection
 from warrener.sdk.encoding import SerializationError
 
@@ -67,6 +68,54 @@ def wait_for_job(name: str) -> Path:
 def test_programs_and_libraries_can_use_it() -> None:
     Path("helper.py").write_text("def triple(n):\n    return 3 * n\n")
     assert run_script(Path(executor_uses.__file__).read_text(), "local") == (0, "")
+
+
+def test_one_request_replaces_all_calls_that_have_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    list_tasks, drive = Client.list_tasks, Client.drive
+    has_submitted = threading.Event()
+    requests: list[str] = []
+
+    def list_after_ends(client, run, **options):
+        if run == pool.run_id:
+            has_submitted.wait()
+            wait_until_sync(lambda: all(task.state == "succeeded" for task in list_tasks(client, run).tasks[1:]))
+            requests.append("list")
+        return list_tasks(client, run, **options)
+
+    def record_drive(client, run, tasks=None, **options):
+        requests.extend([f"add {len(tasks)}"] if tasks else [])
+        return drive(client, run, tasks, **options)
+
+    with Executor(2) as pool, monkeypatch.context() as patch:
+        patch.setattr(executor_runs, "_SENDER_WAIT_S", 60)
+        patch.setattr(Client, "list_tasks", list_after_ends)
+        patch.setattr(Client, "drive", record_drive)
+        results = pool.map(abs, range(6))
+        has_submitted.set()
+        assert [*results] == [0, 1, 2, 3, 4, 5]
+    assert requests[requests.index("add 2") :][:5] == ["add 2", "list", "add 2", "list", "add 2"]
+
+
+def test_only_a_call_that_prints_or_fails_needs_requests_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    load_call_result = executor_runs.load_call_result
+    forward = executor_runs.OutputForwarder.forward
+    requests: list[str] = []
+
+    def record_result(client, run, task):
+        requests.append(f"result of {task}")
+        return load_call_result(client, run, task)
+
+    def record_log(forwarder, attempt, *, has_ended):
+        requests.extend([f"log of {forwarder._task}"] if has_ended else [])
+        forward(forwarder, attempt, has_ended=has_ended)
+
+    monkeypatch.setattr(executor_runs, "load_call_result", record_result)
+    monkeypatch.setattr(executor_runs.OutputForwarder, "forward", record_log)
+    with Executor() as pool:
+        assert pool.submit(abs, -1).result() == 1
+        assert pool.submit(print, "text").result() is None
+        assert isinstance(pool.submit(divmod, 1, 0).exception(), ZeroDivisionError)
+    assert requests == ["log of print-1", "log of divmod-1", "result of divmod-1"]
 
 
 def test_only_calls_that_have_not_started_are_cancelled() -> None:

@@ -154,6 +154,7 @@ class RunQueryApi(ClientApiBase):
         limit: int = 100,
         search: str = "",
         wait_reason: bool = False,
+        results: bool = False,
         sort: TaskSortOrder | None = None,
         offset: int = 0,
     ) -> TaskPage:
@@ -168,6 +169,7 @@ class RunQueryApi(ClientApiBase):
             limit: The maximum number of tasks.
             search: List only the tasks whose name contains this text, in any case.
             wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
+            results: Put the outputs of the first 100 succeeded tasks into the page's `results`.
             sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
                 be combined with `after` or `since`.
             offset: With `sort`, the number of tasks to skip, which is the `next` value of the previous page.
@@ -186,6 +188,7 @@ class RunQueryApi(ClientApiBase):
             limit=limit,
             search=search or None,
             wait_reason=wait_reason or None,
+            results=results or None,
             sort=sort,
             offset=offset or None,
         )

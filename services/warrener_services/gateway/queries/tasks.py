@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from warrener.api.run_files import JsonTextPage, TaskInputsView
-from warrener.api.tasks import TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
+from warrener.api.tasks import TaskDependenciesView, TaskPage, TaskResultView, TaskSortOrder, TaskView
 from warrener.core.cpu_limit import CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
@@ -35,8 +35,17 @@ from warrener.workflows.planning.unresolved_spec import (
     resolve_spec,
 )
 from warrener.workflows.spec.directory import to_wildcards
-from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
+from warrener_services.gateway.queries.logs import get_log_sizes
+from warrener_services.gateway.queries.runs import (
+    build_map_views,
+    build_task_view,
+    build_task_views,
+    build_views,
+    find_log_source,
+    get_task_output,
+)
 
+_MAX_LISTED_RESULTS = 100
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
 """The format of the `since` cursor: a change number, and a digest that changes when such numbers become invalid."""
 
@@ -73,6 +82,18 @@ def build_sorted_task_page(
     rows = tx.tasks.list_sorted(run, replace(filters, limit=filters.limit + 1), sort, offset, now)
     views = _build_listed_views(tx, run, rows[: filters.limit])
     return TaskPage(tasks=views, next=offset + filters.limit if len(rows) > filters.limit else None)
+
+
+def add_task_results(tx: Transaction, run: RunId, page: TaskPage) -> TaskPage:
+    """Return a page of a run's tasks with its `results`, which save a client two requests for each task."""
+    refs = [TaskRef(run, view.n) for view in page.tasks if view.state is TaskState.SUCCEEDED and view.items is None]
+    results = {
+        row.name: TaskResultView(
+            output=get_task_output(row), has_log=any(get_log_sizes(tx, find_log_source(tx, row, None)).values())
+        )
+        for row in tx.tasks.load(refs[:_MAX_LISTED_RESULTS]).values()  # A list omits the outputs.
+    }
+    return page.model_copy(update={"results": results})
 
 
 def _build_listed_views(tx: Transaction, run: RunId, rows: Sequence[TaskRow]) -> list[TaskView]:

@@ -29,6 +29,7 @@ from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import add_task_wait_reasons, explain_tasks
 from warrener_services.gateway.queries.runs import build_task_detail, find_run, find_task
 from warrener_services.gateway.queries.tasks import (
+    add_task_results,
     build_output_page,
     build_sorted_task_page,
     build_task_dependencies,
@@ -73,6 +74,7 @@ class ListTasksRequest(RequestModel):
         default="", description="Only tasks whose name contains this text, in any case."
     )
     wait_reason: bool = Field(default=False, description="Whether to explain the first 100 tasks that are waiting.")
+    results: bool = Field(default=False, description="Whether to add the outputs of the first 100 succeeded tasks.")
     sort: TaskSortOrder | None = Field(
         default=None,
         description="`state` puts failed tasks first and tasks in flight next, and `duration` the longest first. "
@@ -111,6 +113,8 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
     def read(tx: Transaction) -> TaskPage:
         row = find_run(tx, run)
         page = build(tx, row.id, filters)
+        if request.results:
+            page = add_task_results(tx, row.id, page)
         if create_explainer is None or row.is_finished:
             return page
         return add_task_wait_reasons(create_explainer(tx), row, page)
