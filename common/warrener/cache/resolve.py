@@ -25,6 +25,7 @@ from warrener.cache.cache_keys import PickleScope, WorkKey, describe_key_change,
 from warrener.core.json_utils import Json
 from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.rows.results import ResultCacheEntryRow
+from warrener.db.rows.runs import RunRow
 from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, parse_task_files
 from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.sdk.encoding import is_pickled_output, parse_output
@@ -122,6 +123,11 @@ def _find_stale_reason(result: ResultCacheEntryRow, work: Work, inputs: Examined
     if work.has_expired(result, now):
         return "its cached result has expired"
     return ""
+
+
+def is_forced_by_run(spec: Mapping[str, Json], run: RunRow) -> bool:
+    """Return whether a run's `force` covers the task with this unresolved spec, which then accepts no result."""
+    return bool(run.force) or "is_forced" in spec
 
 
 def build_work(key: WorkKey, scope: PickleScope, cache: Mapping[str, Json], *, is_forced: bool) -> Work:

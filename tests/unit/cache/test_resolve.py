@@ -355,7 +355,7 @@ def test_run_with_traces_reuses_what_a_dry_run_without_them_predicts(setup: list
         for changes in [[("write", "f0", "1"), *setup], *rounds]:
             for change in changes:
                 apply_change(harness, *change)
-            with patch("warrener_services.gateway.dry_run.may_have_trace", return_value=False):
+            with patch("warrener_services.gateway.dry_run.cache_lookups.may_have_trace", return_value=False):
                 untraced = harness.dry_run(tasks)
             assert harness.dry_run(tasks) == untraced
             predicted = {name for name, task in untraced.items() if task.action != "cached"}

@@ -38,6 +38,10 @@ class SelectedInputs(NamedTuple):
     skip_reason: str = ""
     error: str = ""
 
+    def build_spec_fields(self, spec: Mapping[str, Json], item: MapItem) -> dict[str, Json]:
+        """Return the fields that put the selected files, and the item's variables, into a task's unresolved spec."""
+        return {"gathered": self.gathered, "item": {**spec.get("item", {}), **item.variables}}
+
 
 def select_inputs(fields: Mapping[str, Json], item: MapItem, load_results: ResultLoader) -> SelectedInputs:
     """Decide which of its `files` an item gets, once the items that it needs have ended.

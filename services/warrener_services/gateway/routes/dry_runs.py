@@ -20,7 +20,7 @@ from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.target_plans import apply_targets
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.dry_run import predict_run
+from warrener_services.gateway.dry_run.predictor import predict_run
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 from warrener_services.gateway.submission_admission import enforce_policies, validate_submission

@@ -71,7 +71,7 @@ def gather_inputs(tick: Tick, row: TaskRow) -> bool:
     if selected.skip_reason:
         tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=selected.skip_reason)
         return False
-    changes = {"gathered": selected.gathered, "item": {**unresolved_spec.get("item", {}), **item.variables}}
+    changes = selected.build_spec_fields(unresolved_spec, item)
     if any(unresolved_spec.get(name, {}) != value for name, value in changes.items()):
         tick.tasks.replace_spec(row, row.spec.replace(**changes), templated=True)
         unresolved_spec = get_unresolved_spec(row)

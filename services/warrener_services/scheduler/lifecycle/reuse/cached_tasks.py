@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from warrener.cache.cache_keys import PickleScope, WorkKey, compute_trace_id, compute_work_key, render_cached_spec
-from warrener.cache.resolve import Work, build_work, get_traced_key
+from warrener.cache.resolve import Work, build_work, get_traced_key, is_forced_by_run
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskFlag, TaskState
@@ -92,7 +92,7 @@ def get_pickle_scope(tick: Tick, run: RunId) -> PickleScope:
 
 def is_task_forced(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:
     """Return whether a task must run even if its result is cached, because of `force` or a rerun."""
-    return TaskFlag.FORCED in row.flags or bool(tick.runs.read(row.run).force) or "is_forced" in spec
+    return TaskFlag.FORCED in row.flags or is_forced_by_run(spec, tick.runs.read(row.run))
 
 
 def _build_work(tick: Tick, task: CachedTask, key: WorkKey) -> Work:

@@ -1,0 +1,39 @@
+"""What all parts of one dry run share."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from warrener.db.rows.runs import RunRow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.site_files import SiteFileClient
+
+_ITEMS_PER_TURN = 10
+
+
+@dataclass(slots=True)
+class DryRunContext:
+    """The run that is being predicted, with the means to ask about it.
+
+    Attributes:
+        plan: The run's plan, with task classes and targets applied.
+        run: The run, which is not stored.
+        files: Sends requests to the job workers.
+        near: The run that holds the latest hit. Its site has the manifests.
+    """
+
+    gateway: GatewayContext
+    definition: WorkflowDefinition
+    plan: RunPlan
+    run: RunRow
+    files: SiteFileClient
+    near: RunRow | None = None
+
+
+async def yield_to_requests(index: int | None) -> None:
+    """Keep a large map from stopping the gateway's other requests."""
+    if not (index or 0) % _ITEMS_PER_TURN:
+        await asyncio.sleep(0)

@@ -1,0 +1,93 @@
+"""What a dry run says about one task or item."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from warrener.api.runs import DryRunAction
+from warrener.core.task_states import TaskState
+from warrener.db.rows.results import ResultCacheEntryRow
+from warrener.messages.files import Layer
+from warrener.workflows.planning.map_items import MapItem
+
+ANY_FILE = "*"
+"""Stands for the paths of a task that may read or write anything."""
+NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
+
+
+@dataclass(slots=True, eq=False)
+class Prediction:
+    """What would happen to one task or map item.
+
+    Attributes:
+        state: Its final state, or None if that is not known.
+        output: Its output as JSON, or None if only running it can tell.
+        entry: The cache entry that it would use.
+        writes: The paths and patterns that it would write.
+        is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
+        reads: The paths and patterns that it would read, or nothing if they are not known.
+        layer: The manifest of the outputs in `entry`, if it has any.
+        missing: Its temporary outputs, if a cache hit would come without them.
+        producers: The tasks and items whose temporary outputs it may read.
+    """
+
+    name: str
+    action: DryRunAction
+    reason: str = ""
+    depends_on: str | None = None
+    state: TaskState | None = TaskState.SUCCEEDED
+    output: str | None = None
+    entry: ResultCacheEntryRow | None = None
+    writes: Sequence[str] = ()
+    is_repeatable: bool = False
+    reads: Sequence[str] = ()
+    layer: Layer | None = None
+    missing: Sequence[str] = ()
+    producers: Sequence[Prediction] = ()
+
+
+@dataclass(slots=True)
+class TaskOutcome:
+    """The predictions for one task of a plan.
+
+    Attributes:
+        predictions: One for each item if `items` is known, and otherwise one for the whole task.
+    """
+
+    predictions: list[Prediction]
+    items: Sequence[MapItem] | None = None
+
+    @property
+    def state(self) -> TaskState | None:
+        if self.items is None:
+            return self.predictions[0].state
+        states = {item.state for item in self.predictions}
+        return TaskState.FAILED if states & {TaskState.FAILED, TaskState.UPSTREAM_FAILED} else TaskState.SUCCEEDED
+
+
+def predict_hit(name: str, result: ResultCacheEntryRow) -> Prediction:
+    """Return the prediction for a task that would use a cached result."""
+    return Prediction(name, "cached", f"computed by {result.run}/{result.task}", output=result.output, entry=result)
+
+
+def is_uncertain(prediction: Prediction) -> bool:
+    """Return whether a task that is not cached may leave the tasks that depend on it unaffected."""
+    return prediction.is_repeatable or prediction.action != "run"
+
+
+def predict_dependent(name: str, upstream: Prediction) -> Prediction:
+    """Return the prediction for a cached task whose key depends on a task that is not cached."""
+    if not is_uncertain(upstream):
+        return Prediction(name, "run", f"depends on {upstream.name}, which will run", upstream.name)
+    return Prediction(name, "unknown", f"depends on {upstream.name}")
+
+
+def predict_unknown(name: str, reason: str) -> Prediction:
+    """Return the prediction for a task that may or may not run."""
+    return Prediction(name, "unknown", reason, state=None, writes=[ANY_FILE])
+
+
+def predict_failure(name: str, error: Exception | str) -> Prediction:
+    """Return the prediction for a task that would fail."""
+    return Prediction(name, "fail", str(error), state=TaskState.FAILED)
