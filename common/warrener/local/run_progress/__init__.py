@@ -1,4 +1,4 @@
-"""Reports the progress of a run: the tasks' states, their output, and why they wait.
+"""Reports the progress of a run. That covers the tasks' states, their output, and why they wait.
 
 The work per update is bounded, whatever the size of the run. A map is one entry with counts, only a window of the
 other tasks is fetched, and output and explanations are fetched for a few tasks.

@@ -1,4 +1,4 @@
-"""Predicts which tasks of a run would run and which are cached, without storing or running anything.
+"""Predicts what each task of a run would do, without storing or running anything.
 
 The tasks are visited in dependency order, on the assumption that each one that runs succeeds. Joins, conditions, items,
 templates, layers and keys come from the functions that real runs use, and `resolve` decides what is reused. A cached

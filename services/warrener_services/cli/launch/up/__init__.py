@@ -1,4 +1,4 @@
-"""Runs all services in one process, with the in-process broker and SQLite: `warrener up`, and the embedded server.
+"""Runs all services in one process. `warrener up` and the embedded server do this, with SQLite and a memory broker.
 
 main.py            the two entry points
 state_lock.py      takes over the state directory
