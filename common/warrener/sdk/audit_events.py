@@ -214,6 +214,8 @@ def _parse_open(name: str, mode: str | None, flags: int) -> Sequence[Access]:
     if not flags & _WRITE_FLAGS:
         use = READ
     elif flags & os.O_TRUNC:
+        if os.path.isdir(name):  # `tempfile` opens the directory, with an opener that announces the real file.
+            return ()
         use = REPLACED
     elif flags & os.O_APPEND:
         use = APPENDED

@@ -150,3 +150,9 @@ def test_import_that_hangs_ends_the_call_and_names_its_limit(tmp_path):
     done = Terminal.create(tmp_path).run("run", "flow.py", PYTHONPATH=str(tmp_path / "hooks"))
     assert done.returncode == 1
     assert "which calls share only if it takes at most 2 s" in " ".join((done.stdout + done.stderr).split())
+
+
+@pytest.mark.slow
+def test_import_may_create_a_temporary_file_beside_the_files_of_calls(server, tmp_path):
+    top_level = "import tempfile\ntempfile.NamedTemporaryFile(dir='.').close()"
+    assert run_calls(server, tmp_path, top_level, "open(f'{n}.txt', 'w').write('row')")[0] == [3] * CALLS
