@@ -263,7 +263,7 @@ class DriverProcess:
                 self._effects.end_turn()
             is_replayable = self._effects is not None and self._effects.is_safe_to_replay()
             self._exchange({"turn": {"end": end, "is_replayable": is_replayable}, "missed": self._list_missed()})
-        os._exit(0)
+        _exit()
 
     def set_replaying(self, *, is_replaying: bool) -> None:
         if self._effects is not None:
@@ -328,7 +328,7 @@ class DriverProcess:
     def _start_turn(self, message: dict[str, Any]) -> None:
         if not self._driver.receive(message["entries"], message["replayed"]):
             self._exchange({"restart": True})
-            os._exit(0)
+            _exit()
 
     def _exchange(self, message: dict[str, Any]) -> dict[str, Any]:
         _flush_streams()
@@ -346,9 +346,17 @@ class DriverProcess:
     def _read(self) -> dict[str, Any]:
         line = self._requests.readline()
         if not line.endswith(b"\n"):
-            os._exit(0)
+            _exit()
         message: dict[str, Any] = json.loads(line)
         return message
+
+
+def _exit() -> NoReturn:
+    """End the process without the user's exit handlers, because the function may be continued in another process."""
+    if (util := sys.modules.get("multiprocessing.util")) is not None:
+        with suppress(Exception), unwatched():
+            util._run_finalizers(0)  # noqa: SLF001 - they remove the semaphores of locks and queues
+    os._exit(0)
 
 
 def _flush_streams() -> None:

@@ -156,3 +156,11 @@ def test_import_that_hangs_ends_the_call_and_names_its_limit(tmp_path):
 def test_import_may_create_a_temporary_file_beside_the_files_of_calls(server, tmp_path):
     top_level = "import tempfile\ntempfile.NamedTemporaryFile(dir='.').close()"
     assert run_calls(server, tmp_path, top_level, "open(f'{n}.txt', 'w').write('row')")[0] == [3] * CALLS
+
+
+@pytest.mark.slow
+def test_workflow_function_removes_the_semaphores_of_its_module(server, tmp_path):
+    top_level = "import multiprocessing\nLOCK = multiprocessing.get_context('spawn').Lock()"
+    (tmp_path / "flow.py").write_text(FLOW.format(top_level=top_level, expression="n", calls=1))
+    done = Terminal(tmp_path, server.environment).run("run", "flow.py")
+    assert (done.returncode, "leaked semaphore" in done.stdout + done.stderr) == (0, False)
