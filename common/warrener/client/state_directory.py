@@ -37,6 +37,7 @@ from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, 
 from warrener.core.system.host import get_host_name
 from warrener.core.system.sockets import get_peer_user, send_without_signal
 from warrener.fs.ignore_file import create_ignore_file
+from warrener.fs.locks import hold_lock, try_lock, unlock
 
 STATE_DIR_NAME = ".warrener"
 SERVER_LOCK = "server.lock"
@@ -155,7 +156,7 @@ class ServerClaim:
         """Record a clean shutdown, and release the lock. Clients that have connected keep waiting until `close`."""
         with suppress(OSError):
             os.ftruncate(self.lock_fd, 0)
-        fcntl.flock(self.lock_fd, fcntl.LOCK_UN)
+        unlock(self.lock_fd)
         _remove_socket_dir(self.record)
 
     def close(self) -> None:
@@ -320,8 +321,7 @@ def hold_start_lock(state: Path) -> Iterator[None]:
         with explain_os_errors(state):
             descriptor = _open_lock(state / START_LOCK)
             stack.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            stack.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)  # A forked child may have the descriptor too.
+            stack.enter_context(hold_lock(descriptor))
         yield
 
 
@@ -379,12 +379,9 @@ def _inspect_lock(state: Path) -> tuple[bool, ServerRecord | None, float]:
     """Return whether the server lock is held, its record, and the seconds since the file was last touched."""
     descriptor = _open_lock(state / SERVER_LOCK)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
-            is_locked = False
-        except BlockingIOError:
-            is_locked = True
+        is_locked = not try_lock(descriptor)
+        if not is_locked:
+            unlock(descriptor)
         start_lock = state / START_LOCK
         os.utime(start_lock)  # Both times come from the file server's clock.
         return is_locked, _read_record(descriptor), start_lock.stat().st_mtime - os.fstat(descriptor).st_mtime

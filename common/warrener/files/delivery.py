@@ -40,15 +40,14 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.ignore_file import create_ignore_file
+from warrener.fs.locks import close_on_fork, try_lock
 from warrener.fs.permissions import create_directory, get_group, restrict_mode, set_group
 from warrener.fs.safe_io import (
     Descriptor,
-    close_on_fork,
     keep_unreadable,
     open_directory,
     open_regular_file,
     open_resolved_fd,
-    try_lock,
     write_atomically,
 )
 

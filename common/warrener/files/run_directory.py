@@ -12,7 +12,6 @@ A manifest beside the directory records what was put there. Any other file is a 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import stat
@@ -25,6 +24,7 @@ from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.cancellation import raise_if_cancelled
+from warrener.fs.locks import lock_if_supported
 from warrener.fs.permissions import create_private_directories, get_group, get_umask, set_group
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 
@@ -62,8 +62,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     absent = []
     can_clone = True
     with open_directory(directory) as dir_fd:
-        with suppress(OSError):  # Some cluster file systems have no locks.
-            fcntl.flock(dir_fd, fcntl.LOCK_EX)
+        lock_if_supported(dir_fd)
         with suppress(OSError):  # It stays while it has a transfer.
             os.rmdir(STAGING_DIR, dir_fd=dir_fd)
         current = {*_remove_outdated(directory, entries, store)}

@@ -1,6 +1,7 @@
 """Safe operations on files and directories that several services share and that jobs may modify.
 
 site_layout.py      the directory layout of a site
+locks.py            exclusive locks on open files
 safe_io.py          reading and writing files whose path may lead to a FIFO, a symlink or a device
 permissions.py      giving new files the umask and the group of the command that started their run
 confined_reader.py  reading workflow files that refer to each other, without leaving one directory

@@ -4,16 +4,12 @@ A job runs as the same user as its worker, so it can put any of these in place o
 files are opened relative to a directory descriptor, without following symlinks and without blocking, and only if they
 are regular files. Reads have a size limit. Writes go to a file with an unpredictable name, which is then renamed.
 
-The module also has size-limited readers for files and streams that users supply, and `close_on_fork`. An flock(2) lock
-lasts until its last descriptor is closed, and a forked child inherits all descriptors. Without `close_on_fork`, a
-`multiprocessing` child that a user's function left behind would keep the lock of a worker that has exited, and the next
-worker would wait forever.
+The module also has size-limited readers for files and streams that users supply.
 """
 
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import secrets
 import stat
@@ -248,38 +244,6 @@ def read_lines_limited(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes
         if len(line) > max_line_bytes:
             raise OSError(errno.EFBIG, f"line {number:,} is longer than the limit of {max_line_bytes:,} bytes")
         yield line
-
-
-_close_on_fork_fds: set[int] = set()
-
-
-def try_lock(descriptor: int) -> bool:
-    """Take an exclusive lock on a file without waiting, and return whether that worked."""
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
-@contextmanager
-def close_on_fork(descriptor: int) -> Iterator[int]:
-    """Close a descriptor on exit, and also in every child process that is forked while the context is active."""
-    _close_on_fork_fds.add(descriptor)
-    try:
-        yield descriptor
-    finally:
-        _close_on_fork_fds.discard(descriptor)
-        os.close(descriptor)
-
-
-def _close_inherited_fds() -> None:
-    while _close_on_fork_fds:
-        with suppress(OSError):
-            os.close(_close_on_fork_fds.pop())
-
-
-os.register_at_fork(after_in_child=_close_inherited_fds)
 
 
 def keep_unreadable(path: Path | str, dir_fd: int | None = None) -> None:

@@ -45,7 +45,7 @@ from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
-from warrener.fs.safe_io import close_on_fork
+from warrener.fs.locks import close_on_fork
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL

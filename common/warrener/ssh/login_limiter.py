@@ -11,14 +11,13 @@ rest of the budget stays available for when the credentials change.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import json
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
-from warrener.fs.safe_io import try_lock
+from warrener.fs.locks import try_lock, unlock
 from warrener.ssh.client import SshDestination, compute_digest, get_control_dir, write_private_file
 
 WINDOW_S: Final = 610.0
@@ -69,7 +68,7 @@ class FailedLoginFile:
             try:
                 yield
             finally:
-                fcntl.flock(file, fcntl.LOCK_UN)  # A forked process may still have the file open.
+                unlock(file.fileno())
 
     def read(self) -> list[FailedLogin]:
         """Return the failures of the last hour, from old to new."""

@@ -30,7 +30,8 @@ from warrener.files.manifest import Entry, InvalidManifestError, Manifest
 from warrener.files.uploads import iter_range
 from warrener.files.workspace import open_store
 from warrener.fs.cancellation import raise_if_cancelled
-from warrener.fs.safe_io import close_on_fork, open_regular_fd, try_lock
+from warrener.fs.locks import close_on_fork, try_lock
+from warrener.fs.safe_io import open_regular_fd
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage

@@ -26,7 +26,7 @@ from warrener.files.directory_store import DirectoryStore
 from warrener.files.transfers.base import Transfer, TransferOwner
 from warrener.files.transfers.confined_paths import ConfinedPath
 from warrener.files.transfers.receiver import receive_file, restart_if_needed, wait_out_outages
-from warrener.fs.safe_io import close_on_fork, try_lock
+from warrener.fs.locks import close_on_fork, try_lock
 from warrener.fs.threads import run_in_thread
 
 _LOCK_POLL_S = 0.2

@@ -46,9 +46,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 396),
         ("scheduler", 466),
         ("gossip", 334),
-        ("job_submission", 313),
+        ("job_submission", 314),
         ("env_setup", 196),
-        ("data_staging", 241),
+        ("data_staging", 242),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

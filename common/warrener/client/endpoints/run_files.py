@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -28,6 +27,7 @@ from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import Json
 from warrener.files.digests import read_chunks
+from warrener.fs.locks import lock_if_supported
 
 _RANGE_BYTES = 16 * 1024 * 1024
 """How much one request downloads. That is also how much memory a download needs."""
@@ -218,8 +218,7 @@ def _open_incomplete(path: Path) -> BinaryIO:
     """Open the file of an incomplete download at its end, once no other process is writing it."""
     while True:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
-        with suppress(OSError):  # Some cluster file systems have no locks.
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        lock_if_supported(descriptor)
         with suppress(FileNotFoundError):
             if os.path.samestat(os.fstat(descriptor), path.lstat()):  # That process may have completed it.
                 file = os.fdopen(descriptor, "r+b")

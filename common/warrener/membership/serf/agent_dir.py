@@ -31,7 +31,8 @@ import structlog
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
-from warrener.fs.safe_io import close_on_fork, open_directory, read_regular_file, write_atomically
+from warrener.fs.locks import close_on_fork
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.membership.tags import MAX_TAG_BYTES, is_set_by_warrener
 
 _NAME_SUFFIX_CHARS = 6

@@ -19,7 +19,6 @@ completion marker and then checks the uses again. At least one of the two theref
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import time
@@ -29,14 +28,8 @@ from pathlib import Path
 
 from warrener.core.ids import RunId
 from warrener.core.system.files import sync_filesystem
-from warrener.fs.safe_io import (
-    close_on_fork,
-    open_directory,
-    open_for_append,
-    read_regular_file,
-    try_lock,
-    write_atomically,
-)
+from warrener.fs.locks import close_on_fork, try_lock, unlock
+from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
 
 COMPLETE_MARKER = ".complete"
 _DAMAGED_MARKER = f"{COMPLETE_MARKER}.damaged"
@@ -178,7 +171,7 @@ def try_build_lock(directory: Path) -> Iterator[int | None]:
             yield lock if try_lock(lock) else None
         finally:
             # Closing the descriptor is not enough, because a daemon started by the installer may have inherited it.
-            fcntl.flock(lock, fcntl.LOCK_UN)
+            unlock(lock)
 
 
 def _open_lock_file(directory: Path) -> int:

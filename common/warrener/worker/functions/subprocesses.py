@@ -23,7 +23,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.core.system.memory import read_resident_bytes
 from warrener.core.system.supervision import set_process_marker
-from warrener.fs.safe_io import close_on_fork
+from warrener.fs.locks import close_on_fork
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
 from warrener.worker.functions.log_pipes import SubprocessLogPipes
 

@@ -22,7 +22,7 @@ import structlog
 
 from warrener.core.ids import AttemptRef
 from warrener.core.system.processes import ProcessStatus, find_lock_holder
-from warrener.fs.safe_io import close_on_fork, try_lock
+from warrener.fs.locks import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.running_attempts import RunningAttemptTable

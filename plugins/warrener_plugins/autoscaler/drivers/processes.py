@@ -29,13 +29,13 @@ from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
 from warrener.core.system.processes import is_running
 from warrener.core.task_kinds import SERVICE_BY_KIND
+from warrener.fs.locks import try_lock
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
     open_directory,
     open_for_append,
     open_regular_file,
     read_regular_file,
-    try_lock,
 )
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
 from warrener_plugins.autoscaler.config import ScalingGroupConfig

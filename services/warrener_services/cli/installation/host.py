@@ -7,7 +7,6 @@ command therefore restarts the units whose files it had already written.
 from __future__ import annotations
 
 import difflib
-import fcntl
 import grp
 import hashlib
 import os
@@ -31,6 +30,7 @@ import psutil
 
 from warrener.api.admin import ObjectChange
 from warrener.core.errors import InvalidRequestError, UnavailableError
+from warrener.fs.locks import hold_lock
 from warrener.fs.safe_io import open_atomic_writer, open_directory
 from warrener_services.cli.installation import units as layout
 from warrener_services.cli.installation.units import HostFile, JoinDefinition, Unit
@@ -83,8 +83,10 @@ def lock_host(packages: Mapping[str, str]) -> Iterator[None]:
         ) from None
     umask = os.umask(0o022)
     try:
-        with os.fdopen(os.open("/run/warrener.lock", os.O_WRONLY | os.O_CREAT, 0o600), "w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with (
+            os.fdopen(os.open("/run/warrener.lock", os.O_WRONLY | os.O_CREAT, 0o600), "w") as lock,
+            hold_lock(lock.fileno()),
+        ):
             yield
     except OSError as error:
         raise UnavailableError(f"cannot change this host: {error}. Fix this, and repeat the command") from error

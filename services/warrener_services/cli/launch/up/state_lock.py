@@ -12,7 +12,7 @@ from pathlib import Path
 from warrener.client import state_directory as states
 from warrener.client.state_directory import ServerClaim
 from warrener.core.errors import InvalidSettingsError
-from warrener.fs.safe_io import close_on_fork
+from warrener.fs.locks import close_on_fork
 from warrener.fs.site_layout import SiteLayout
 
 _MAX_LISTED_ATTEMPTS = 5
