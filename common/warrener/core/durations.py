@@ -34,6 +34,16 @@ def format_elapsed(start: datetime | None, end: datetime | None) -> str:
     return "" if start is None else format_duration(((end or datetime.now(UTC)) - start).total_seconds())
 
 
+def format_duration_literal(seconds: float) -> str:
+    """Format a number of seconds as a workflow would write it, such as `1h30m`. See `parse_duration`."""
+    parts = []
+    remaining_s = seconds
+    for unit, length_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
+        number, remaining_s = divmod(remaining_s, length_s)
+        parts += [f"{number:.0f}{unit}"] if number else []
+    return "".join([*parts, *([f"{remaining_s:g}s"] if remaining_s or not parts else [])])
+
+
 def parse_duration(value: Any) -> timedelta:
     """Parse a duration from a number of seconds or from text such as `1h30m`.
 

@@ -15,9 +15,8 @@ from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from warrener.core.durations import parse_duration
+from warrener.core.durations import format_duration_literal, parse_duration
 from warrener.core.validation_messages import suggest_name
-from warrener.scheduling.retries import format_duration
 
 LIMIT_NAME_PATTERN = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._:-]{0,62}[A-Za-z0-9])?")
 LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")
@@ -64,7 +63,7 @@ class StartRateLimit(NamedTuple):
     burst: int
 
     def __str__(self) -> str:
-        return f"{self.starts}/{format_duration(self.per_s)}"
+        return f"{self.starts}/{format_duration_literal(self.per_s)}"
 
     def refill(self, tokens: float, elapsed_s: float) -> float:
         """Return the number of tokens in the bucket after `elapsed_s` seconds."""

@@ -40,16 +40,6 @@ JITTER = 0.1
 """Retry delays vary randomly by ± this fraction, so that tasks that failed together are not retried together."""
 
 
-def format_duration(seconds: float) -> str:
-    """Format a number of seconds as a duration such as `1h30m`."""
-    parts = []
-    remaining_s = seconds
-    for unit, length_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
-        number, remaining_s = divmod(remaining_s, length_s)
-        parts += [f"{number:.0f}{unit}"] if number else []
-    return "".join([*parts, *([f"{remaining_s:g}s"] if remaining_s or not parts else [])])
-
-
 def _require_positive(value: timedelta) -> timedelta:
     if not value:
         raise ValueError("must be longer than 0")

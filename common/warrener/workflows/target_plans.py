@@ -15,6 +15,7 @@ from functools import cache
 
 from pydantic import ValidationError
 
+from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
@@ -28,7 +29,6 @@ from warrener.core.task_queues import (
 )
 from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name, format_problems
-from warrener.scheduling.retries import format_duration
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import MAX_PLAN_BYTES, RunPlan, TaskPlan
@@ -308,7 +308,7 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
     max_time_s = target.max_time_s or math.inf
     yield from validate_timeout(task.policy.timeout_s or 0, target.max_time_s, name, path)
     if _get_last_step(grow.timeout if grow else None) > max_time_s:
-        message = f"the last step exceeds the time limit on {name}: {format_duration(max_time_s)}"
+        message = f"the last step exceeds the time limit on {name}: {format_duration_literal(max_time_s)}"
         yield ValidationProblem((*path, "retries", "grow", "timeout"), message)
     if limits.memory is not None and _get_last_step(grow.memory if grow else None) > limits.memory:
         message = f"the last step exceeds the maximum per job on {name}: {format_binary_size(limits.memory)}"

@@ -19,6 +19,7 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
+from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
 from warrener.files.base import OtherSites
@@ -26,7 +27,6 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
-from warrener.scheduling.retries import format_duration
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
@@ -310,5 +310,6 @@ def _evaluate_active_worker(name: str, record: FailoverHeartbeatRecord) -> Docto
     active = WorkerFailoverLeaseRecord.parse(record.payload)
     if record.age_s < active.lease_s and not active.released:
         return ok(subject, f"worker {name} on {active.host} is monitoring the jobs")
-    silent = f"no worker has monitored the jobs of {name} for {format_duration(round(record.age_s))}; they keep running"
+    age = format_duration_literal(round(record.age_s))
+    silent = f"no worker has monitored the jobs of {name} for {age}; they keep running"
     return warning(subject, silent, f"start a worker {name}, on {active.host} or another host")

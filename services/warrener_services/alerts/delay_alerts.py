@@ -13,6 +13,7 @@ from graphlib import TopologicalSorter
 from shlex import quote
 from typing import NamedTuple
 
+from warrener.core.durations import format_duration_literal
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
@@ -22,7 +23,6 @@ from warrener.db.rows.alerts import AlertRow, OverdueTask, UnfinishedRun, Unfini
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
 from warrener.scheduling.joins import JoinMode
-from warrener.scheduling.retries import format_duration
 
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000
@@ -154,7 +154,7 @@ def _check_tokens(tx: Transaction, now: datetime) -> Iterator[Alert]:
 
 
 def _format_duration(length: timedelta) -> str:
-    return format_duration(round(length.total_seconds()))
+    return format_duration_literal(round(length.total_seconds()))
 
 
 _PAGE_SIZE = 500

@@ -15,9 +15,9 @@ from pydantic_core import PydanticUndefined
 
 from warrener.config.base import ACCEPTS_FOREVER, CommonSettings
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
+from warrener.core.durations import format_duration_literal
 from warrener.core.redaction import redact_secrets, redact_url
 from warrener.plugins import PluginError
-from warrener.scheduling.retries import format_duration
 
 _SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook", "oidc_client_secret"})
 _URL_SETTINGS = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
@@ -91,7 +91,7 @@ def format_value(name: str, value: Any) -> str:
     if name in _SECRET_SETTINGS:
         return "(secret)"
     if isinstance(value, timedelta):
-        return format_duration(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
+        return format_duration_literal(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
     if isinstance(value, tuple):
         return (":" if name == "stage_roots" else ",").join(format_value(name, item) for item in value)
     text = redact_secrets(str(value).lower() if isinstance(value, bool) else str(value))

@@ -13,10 +13,11 @@ from typing import NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
+from warrener.core.durations import format_duration_literal
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
-from warrener.scheduling.retries import PositiveDuration, format_duration
+from warrener.scheduling.retries import PositiveDuration
 from warrener.workflows.spec.task_kinds import AfterHookSpec, CheckpointSpec
 
 _BYTE_RESOURCES = frozenset({"memory", "disk"})
@@ -138,7 +139,8 @@ def validate_timeout(
 ) -> Iterator[ValidationProblem]:
     """Yield a problem if a job's timeout exceeds the time limit of its target."""
     if max_time_s and timeout_s > max_time_s:
-        message = f"{format_duration(timeout_s)} exceeds the time limit on {target}: {format_duration(max_time_s)}"
+        limit = format_duration_literal(max_time_s)
+        message = f"{format_duration_literal(timeout_s)} exceeds the time limit on {target}: {limit}"
         yield ValidationProblem((*path, "timeout"), message)
 
 
@@ -184,9 +186,9 @@ def validate_total_time(
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
         message = (
-            f"timeout ({format_duration(settings.timeout_s)}), after.timeout and checkpoint.stop_grace_period together "
-            f"are {format_duration(settings.timeout_s + extra_s - settings.max_time_s)} over the time limit on "
-            f"{settings.target} ({format_duration(settings.max_time_s)}); lower one of them"
+            f"timeout ({format_duration_literal(settings.timeout_s)}), after.timeout and checkpoint.stop_grace_period "
+            f"together are {format_duration_literal(settings.timeout_s + extra_s - settings.max_time_s)} over the time "
+            f"limit on {settings.target} ({format_duration_literal(settings.max_time_s)}); lower one of them"
         )
         yield ValidationProblem(path, message)
 

@@ -22,9 +22,9 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
+from warrener.core.durations import format_duration_literal
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
 from warrener.fs.python_imports import parse_source
-from warrener.scheduling.retries import format_duration
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec
 
@@ -86,7 +86,7 @@ class _WorkflowSchemaGenerator(GenerateJsonSchema):
         result = self.generate_inner(schema["schema"])
         default = schema.get("default")
         if isinstance(default, timedelta):
-            default = format_duration(default.total_seconds())
+            default = format_duration_literal(default.total_seconds())
         return {**result, "default": default} if isinstance(default, (int, float, str)) and default != "" else result
 
     def field_title_should_be_set(self, schema: Any) -> bool:  # noqa: ARG002 - a title would only repeat the name

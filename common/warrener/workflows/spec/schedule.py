@@ -22,6 +22,7 @@ from typing import Annotated, Any, Literal, get_args
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.core.caches import cache_by_text
+from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY, MAX_DATETIME, MIN_DATETIME, SUPPORTED_YEARS, get_timezone, parse_datetime
@@ -37,7 +38,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
-from warrener.scheduling.retries import Duration, PositiveDuration, format_duration
+from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.cron import (
     EVERY_DAY,
     CronExpression,
@@ -260,7 +261,7 @@ def describe_schedule(rule: str) -> str:
         return ", ".join(entries[:_MAX_DESCRIBED_ENTRIES]) + (f" and {more:,} more" if more > 0 else "")
 
     parts = [describe_cron(line) for line in fields.cron]
-    parts += [f"Every {format_duration(fields.every.total_seconds())}"] if fields.every else []
+    parts += [f"Every {format_duration_literal(fields.every.total_seconds())}"] if fields.every else []
     parts += [f"At {format_first(fields.at)}"] if fields.at else []
     text = "; ".join(parts[:1] + [part[0].lower() + part[1:] for part in parts[1:]])
     text += ", only on days that match both the day and the weekday" if fields.days == "both" else ""

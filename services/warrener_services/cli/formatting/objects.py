@@ -270,7 +270,7 @@ def _format_fields(fields: Mapping[str, object]) -> str:
 
 
 def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, ...]:
-    from warrener.scheduling.retries import format_duration
+    from warrener.core.durations import format_duration_literal
 
     reserve = fields.reserve
     allow = fields.allow
@@ -278,7 +278,7 @@ def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, 
     return (
         "" if fields.priority is None else str(fields.priority),
         str(max_priority),
-        "" if fields.start_timeout is None else format_duration(fields.start_timeout.total_seconds()),
+        "" if fields.start_timeout is None else format_duration_literal(fields.start_timeout.total_seconds()),
         "" if fields.retries is None else str(fields.retries.count),
         ", ".join([*slots, *(flag for flag in ("strict", "lend") if getattr(reserve, flag, False))]),
         "all" if allow is None else ", ".join(sorted(allow.owners | allow.projects)) or "by rules only",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Sequence
 
+from warrener.core.durations import format_duration_literal
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import get_run_shard
 from warrener.core.json_utils import dump_json
@@ -22,7 +23,6 @@ from warrener.events.wait_conditions import (
     with_progress,
 )
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
-from warrener.scheduling.retries import format_duration
 from warrener_services.scheduler.events.conditions.base import SensorCache, WaitCheckContext, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
 from warrener_services.scheduler.events.conditions.run_windows import check_run_window
@@ -159,7 +159,7 @@ def _check_condition(
     is_behind = isinstance(condition, EventCondition) and result.recheck_at is not None
     timeout = condition.timeout
     if result.reason is None and not is_behind and timeout and check_context.journal.now >= wait.at + timeout:
-        message = f"timed out after {format_duration(timeout.total_seconds())} waiting for {result.message}"
+        message = f"timed out after {format_duration_literal(timeout.total_seconds())} waiting for {result.message}"
         return result._replace(reason=TaskWakeReason.TIMEOUT, message=message)
     return result
 

@@ -16,6 +16,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from warrener.core import task_queues
+from warrener.core.durations import format_duration_literal
 from warrener.core.ids import TaskRef
 from warrener.core.pools import qualify_name
 from warrener.core.task_kinds import TaskKind
@@ -34,7 +35,6 @@ from warrener.events.wait_conditions import (
 )
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
-from warrener.scheduling.retries import format_duration
 from warrener_services.scheduler.events.conditions.base import SensorRequest, WaitCheckContext, WaitConditionResult
 
 SENSOR_TOPIC = "sensor"
@@ -183,7 +183,7 @@ def _check_external_job(
     task_queue = task_queues.get_app_queue(job.system)
     subject = f"the job {job.id} of {job.system}"
     if condition.progress.cancellation is None and job.timeout and now >= wait.at + job.timeout:
-        reason = f"exceeded its timeout of {format_duration(job.timeout.total_seconds())}"
+        reason = f"exceeded its timeout of {format_duration_literal(job.timeout.total_seconds())}"
         condition.progress = CallbackWaitState(cancellation=ExternalJobCancellation(reason, now))
     cancellation = condition.progress.cancellation
     cancel_reason = cancellation.reason if cancellation else None
