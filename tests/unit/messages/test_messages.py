@@ -301,7 +301,7 @@ def test_run_key_must_be_short_single_line(key: str) -> None:
         decode("submit/1", raw, SubmitMessage)
 
 
-def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> None:
+def test_serialized_dispatches_match_model(harness: SchedulerHarness) -> None:
     harness.submit({
         "plain": call(args={"quote": '"☃\\', "list": [1, None, 2.5]}),
         "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, slots=3, retries=2),

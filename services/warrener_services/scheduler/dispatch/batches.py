@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
@@ -34,6 +33,7 @@ from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size, compute_job_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
 from warrener.workflows.quotas import describe_full_storage
@@ -123,7 +123,7 @@ def _send_with_grant(tick: Tick, row: TaskRow, worker: WorkerRecord) -> bool:
     grant = grant_with_dispatch(tick, row, worker)
     if grant is not None:
         (dispatch,) = _serialize_each(tick, [row], claim=True)
-        text = f'{dispatch.text[:-1]},"grant":{grant.model_dump_json(exclude_defaults=True)}}}'
+        text = _add_json_field(dispatch.text, "grant", grant.model_dump_json(exclude_defaults=True))
         _send(tick, [dispatch._replace(text=text)], task_queues.get_worker_queue(worker.name), claim=True, ttl=None)
     return grant is not None
 
@@ -221,18 +221,23 @@ def _serialize_message(
     tick: Tick, dispatches: Sequence[_SerializedDispatch], *, claim: bool, task_queue: TaskQueue, ttl: timedelta | None
 ) -> bytes:
     """Serialize the body of a `DispatchBatch` message. The specs are already JSON and are copied verbatim."""
-    issued_at = tick.now.isoformat()
-    flag = "true" if claim else "false"
-    # Any of this scheduler's shards would work, but all of its dispatches name the same one.
-    home = min(tick.state.epochs)
-    expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
-    address = qualify_name(dispatches[0].row.pool, task_queue)
-    head = (
-        f'"kind":"{DispatchBatch.KIND}","to":"{address}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
-        f'"issued_at":"{issued_at}","claim":{flag},"report_shard":{home}'
-    )
+    fields = {
+        "kind": DispatchBatch.KIND,
+        "to": qualify_name(dispatches[0].row.pool, task_queue),
+        "expires_at": (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat(),
+        "kid": tick.config.keys.signer.kid,
+        "issued_at": tick.now.isoformat(),
+        "claim": claim,
+        # Any of this scheduler's shards would work, but all of its dispatches name the same one.
+        "report_shard": min(tick.state.epochs),
+    }
     items = ",".join(dispatch.text for dispatch in dispatches)
-    return f'{{{head},"dispatches":[{items}]}}'.encode()
+    return _add_json_field(dump_json(fields), "dispatches", f"[{items}]").encode()
+
+
+def _add_json_field(json_object: str, name: str, json_value: str) -> str:
+    """Add a field whose value is already JSON to a serialized object that is not empty."""
+    return f'{json_object[:-1]},"{name}":{json_value}}}'
 
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
@@ -245,95 +250,93 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     body = from_json(spec)
     if not isinstance(body, dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
         raise ValueError(f"the task {row.n} has an invalid spec or name")
-    priority = _get_priority(tick, row)
     shared_fields = _serialize_shared_fields(
         row.original_name,  # A job can read its task's name.
         row.workflow,
         row.kind,
-        priority,
+        _get_priority(tick, row),
         row.slots,
         row.policy.on_lost,
         policy.timeout_s,
         tick.config.get_lease(row),
     )
-    token = ""
+    fields: dict[str, Json] = {"run": row.run, "n": row.n, "attempt": row.attempt}
     if not claim:
         app = task_queues.get_queue_app(row.task_queue) or ""
-        token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
-    isolated = ',"isolated":true' if tick.state.crashes.is_isolated_retry(row) else ""
-    project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
-    progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
-    own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
-    if row.pool in tick.state.fleet.pools.confined:
-        own_fields += ',"is_confined":true'
-    own_fields += ',"is_item":true' if row.is_for_item else ""
-    own_fields += _serialize_chain(tick, row) + _serialize_call_signature(row)
+        fields["token"] = tick.config.keys.claims.direct_token(row.attempt_ref, app)
+    if previous_progress:
+        fields["progress"] = previous_progress
+    fields.update(_iter_context_fields(tick, row))
     if claim and (layers := list_layers(tick, row)[0]):
-        own_fields += f',"layers":{dump_json(layers)}'
+        fields["layers"] = layers
     if "code" in body if row.kind == TaskKind.CALL else claim and row.kind in (TaskKind.JOB, TaskKind.STAGE):
-        own_fields += _serialize_upload_address(tick, row, body)
+        fields.update(_iter_upload_fields(tick, row, body))
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
-        causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]
-        own_fields += f',"retried_causes":{dump_json(causes)}'
-    if policy.is_workflow_function:
-        own_fields += f',"history":{serialize_page(tick, row)}'
-    own_fields += _serialize_secrets(tick, row, body) if row.kind in (TaskKind.JOB, TaskKind.CALL) else ""
+        causes = (FailureCause.STAGE, FailureCause.TIMEOUT)
+        fields["retried_causes"] = [cause for cause in causes if policy.retries.should_retry(cause)]
+    if row.kind in (TaskKind.JOB, TaskKind.CALL) and (secrets := _encrypt_secrets(tick, row, body)):
+        fields["secrets"] = secrets
     if claim and row.kind == TaskKind.JOB:
-        own_fields += f',"uncounted_attempts":{row.uncounted_attempts}' if row.uncounted_attempts else ""
-        if not row.spec.has_fast_inputs:
-            own_fields += ',"is_fast":false'
-        own_fields += _serialize_cache_fields(tick, row)
-        own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
-        own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
-        own_fields += _serialize_quota_error(tick, row)
-        own_fields += _serialize_expected_max(tick, row) + _serialize_max_queued(tick, row)
-        if (is_sampled := tick.config.is_run_sampled) is not None:
-            own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
-    return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+        fields.update(_iter_cache_fields(tick, row))
+        fields.update(_iter_job_fields(tick, row, policy))
+    text = f"{dump_json(fields)[:-1]},{shared_fields}}}"
+    if policy.is_workflow_function:
+        text = _add_json_field(text, "history", serialize_page(tick, row))
+    return _add_json_field(text, "body", spec)
 
 
-def _serialize_expected_max(tick: Tick, row: TaskRow) -> str:
-    if row.policy.timeout_s is not None:
-        return ""
-    seconds = get_max_duration_s(tick.state.history, row)
-    return "" if math.isinf(seconds) else f',"expected_max_s":{math.ceil(min(seconds, MAX_DURATION_S))}'
+def _iter_context_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]:
+    """Yield the optional fields that a task of any kind can have."""
+    if tick.state.crashes.is_isolated_retry(row):
+        yield "isolated", True
+    if row.project != DEFAULT_PROJECT:
+        yield "project", row.project
+    if row.pool in tick.state.fleet.pools.confined:
+        yield "is_confined", True
+    if row.is_for_item:
+        yield "is_item", True
+    if (first_run := tick.runs.read(row.run).first_run) is not None:
+        yield "first_run", first_run
+        yield "checkpoint_owner", row.wait_state.checkpoint_owner
+    if row.policy.is_dynamic and (call := row.wait_state.call) is not None:
+        yield "call_signature", call.signature
 
 
-def _serialize_max_queued(tick: Tick, row: TaskRow) -> str:
-    seconds = get_max_queued_s(tick, row)
-    return "" if seconds is None else f',"max_queued_s":{math.ceil(min(seconds, MAX_DURATION_S))}'
+def _iter_job_fields(tick: Tick, row: TaskRow, policy: TaskPolicy) -> Iterator[tuple[str, Json]]:
+    """Yield the optional fields of a job whose attempt has this policy."""
+    if row.uncounted_attempts:
+        yield "uncounted_attempts", row.uncounted_attempts
+    if policy.auto_memory:
+        yield "has_auto_memory", True
+    is_full = describe_full_storage(tick.state.scheduling.projects.get(row.project))
+    if is_full and (
+        error := describe_full_storage(tick.tx.projects.get(row.project))
+    ):  # It may just have been cleaned.
+        yield "quota_error", error
+    if row.policy.timeout_s is None and not math.isinf(expected_s := get_max_duration_s(tick.state.history, row)):
+        yield "expected_max_s", math.ceil(min(expected_s, MAX_DURATION_S))
+    if (queued_s := get_max_queued_s(tick, row)) is not None:
+        yield "max_queued_s", math.ceil(min(queued_s, MAX_DURATION_S))
+    if (is_sampled := tick.config.is_run_sampled) is not None:
+        yield "traceparent", format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))
 
 
-def _serialize_quota_error(tick: Tick, row: TaskRow) -> str:
-    if not describe_full_storage(tick.state.scheduling.projects.get(row.project)):
-        return ""
-    error = describe_full_storage(tick.tx.projects.get(row.project))  # It may just have been cleaned.
-    return f',"quota_error":{json.dumps(error)}' if error else ""
+def _iter_cache_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]:
+    """Yield the optional fields that say how a job's inputs are examined for the cache."""
+    if not row.spec.has_fast_inputs:
+        yield "is_fast", False
+    if (touch := get_touch_request(tick, row)) is not None:
+        yield "touch", touch.model_dump(mode="json")
+    if row.wait_state.miss is not None:
+        yield "is_cached", True
+        if known_inputs := list_known_inputs(tick, row):
+            yield "known_inputs", known_inputs
+    if tick.runs.read_many({row.run})[row.run].check_inputs:
+        yield "check_inputs", True
 
 
-def _serialize_cache_fields(tick: Tick, row: TaskRow) -> str:
-    touch = get_touch_request(tick, row)
-    fields = "" if touch is None else f',"touch":{touch.model_dump_json()}'
-    if row.wait_state.miss is None:
-        return fields
-    known_inputs = list_known_inputs(tick, row)
-    return fields + ',"is_cached":true' + (f',"known_inputs":{dump_json(known_inputs)}' if known_inputs else "")
-
-
-def _serialize_call_signature(row: TaskRow) -> str:
-    call = row.wait_state.call if row.policy.is_dynamic else None
-    return "" if call is None else f',"call_signature":{dump_json(call.signature)}'
-
-
-def _serialize_chain(tick: Tick, row: TaskRow) -> str:
-    """Serialize the fields that only the tasks of linked runs have."""
-    if (first_run := tick.runs.read(row.run).first_run) is None:
-        return ""
-    return f',"first_run":"{first_run}","checkpoint_owner":{dump_json(row.wait_state.checkpoint_owner)}'
-
-
-def _serialize_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
-    """Serialize the `secrets` field, which holds the secrets that a job names, encrypted for its pool."""
+def _encrypt_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> dict[str, str]:
+    """Return the secrets that a job names, encrypted for its pool."""
     references = body.get("secrets", {}).values()
     keys = tick.config.keys.claims
     found = {}
@@ -347,14 +350,14 @@ def _serialize_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
                 found[secret.name] = encrypt(keys.secrets_key(row.pool), row.project, secret.name, value)
             except ValueError:
                 found[secret.name] = ""  # The worker fails the job, and says why.
-    return f',"secrets":{dump_json(found)}' if found else ""
+    return found
 
 
-def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
-    """Serialize the `code_address` field, which holds the signed download address of a task's uploaded files."""
+def _iter_upload_fields(tick: Tick, row: TaskRow, body: dict[str, Json]) -> Iterator[tuple[str, Json]]:
+    """Yield the `code_address` field, which holds the signed download address of a task's uploaded files."""
     digest = (body.get("source") or body).get("code")
     if digest is None or (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
-        return ""
+        return
     until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())
     is_needed = any("parameter" in found for found in iter_references([*body.get("kwargs", {}).values()]))
     address = UploadDownloadLink(
@@ -363,7 +366,7 @@ def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -
         signature=manifest.sign(until_s),
         run_signature=manifest.sign(until_s, row.run) if is_needed else None,
     )
-    return f',"code_address":{address.model_dump_json(exclude_none=True)}'
+    yield "code_address", address.model_dump(mode="json", exclude_none=True)
 
 
 @lru_cache(maxsize=4096)
