@@ -1,6 +1,6 @@
 """The client of the commands that only read runs: `status`, `runs`, `logs` and `why`.
 
-Importing pydantic and building the API's models would take most of their time. `RunReader` runs the methods of
+Importing and building the API's models would make them about a third slower. `RunReader` runs the methods of
 `Client`, but returns each response as a `JsonView`, which has the fields of the model and none of its methods.
 """
 
