@@ -237,8 +237,7 @@ def list_thread_names() -> list[str]:
 def find_lock_holder(file: os.stat_result) -> int | None:
     """Return the process that has taken an `flock` on a file and still has the file open, if it is visible."""
     for line in read_kernel_file("/proc/locks").decode().splitlines():
-        match line.split():
-            case [_, "FLOCK", _, _, pid, lock_id, *_] if lock_id.endswith(f":{file.st_ino}"):
-                if has_file_open(int(pid), file):
-                    return int(pid)
+        fields = line.split()  # The position, kind, mode, access, PID and `MAJOR:MINOR:INODE` of a lock.
+        if fields[1:2] == ["FLOCK"] and fields[5].endswith(f":{file.st_ino}") and has_file_open(int(fields[4]), file):
+            return int(fields[4])
     return None
