@@ -154,11 +154,13 @@ class AbsoluteInputs(NamedTuple):
         named: The absolute paths that its command names. Only readable files count, and directories of moderate
             size if the path ends with `/`.
         is_fast: Whether the size and modification time of a file stand for its content.
+        used: The absolute paths and patterns that a function's code names; see `warrener.sdk.named_files`.
     """
 
     declared: Sequence[str]
     named: Sequence[str]
     is_fast: bool = False
+    used: Sequence[str] = ()
 
 
 class Program(NamedTuple):

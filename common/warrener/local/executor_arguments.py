@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -33,13 +34,17 @@ from warrener.packaging.function_packages import FunctionPackage, list_notebook_
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
 from warrener.sdk.caller_state import Baseline, Caller, ImportValues
+from warrener.sdk.code_graph import CodeGraph
 from warrener.sdk.code_references import NOTEBOOK, reduce_code
 from warrener.sdk.conversion import get_module_name
-from warrener.sdk.encoding import FUNCTION_ARGUMENT, TAG, VALUE, VARIABLES_ARGUMENT
+from warrener.sdk.encoding import CODE_ARGUMENT, FUNCTION_ARGUMENT, TAG, VALUE, VARIABLES_ARGUMENT
 from warrener.sdk.executor_calls import ExecutorCall, restore_proxy
+from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.job import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.signatures import bind_arguments
 from warrener.sdk.storage import ConstantStore, build_reference
+from warrener.sdk.task_fields import escape, map_leaves
 from warrener.sdk.user_modules import is_user_module
 from warrener.sdk.variables import is_code, list_related_modules
 
@@ -73,6 +78,14 @@ class EncodedCall(NamedTuple):
     values: Sequence[StoredValue]
 
 
+class _Package(NamedTuple):
+    """A code package with the fingerprint of its calls. It has a `graph` only if they are cached."""
+
+    code: Upload
+    fingerprint: str
+    graph: Fingerprints | None
+
+
 class CallEncoder:
     """Encodes the calls of one executor, which work in the current directory. It is thread-safe.
 
@@ -82,6 +95,7 @@ class CallEncoder:
         imports_dir: A private directory for the values of the program's imports.
         own_variables: The environment variables that the executor's options set.
         is_own_server: Whether only the user can read what the server stores.
+        is_cached: Whether the results are cached, so that the files which a call's code names are its inputs.
     """
 
     def __init__(
@@ -93,6 +107,7 @@ class CallEncoder:
         imports_dir: str,
         own_variables: Collection[str],
         is_own_server: bool,
+        is_cached: bool,
     ) -> None:
         find_changed_modules()  # A pickled function takes its lines along.
         self._directory = Path.cwd()
@@ -100,6 +115,7 @@ class CallEncoder:
         self._initargs = initargs
         self._own_variables = own_variables
         self._is_own_server = is_own_server
+        self._is_cached = is_cached
         self._script = get_module_name("__main__")
         baseline = Baseline(str(self._directory), is_complete=False)
         baseline.add(ModuleType("__main__"))
@@ -112,8 +128,8 @@ class CallEncoder:
         self._lock = threading.RLock()
         self._store = ConstantStore()
         """The values of the call that is being encoded."""
-        self._packages: dict[tuple[frozenset[str], frozenset[str]], tuple[Upload, str]] = {}
-        """The code package and the fingerprint, by the imported modules and the functions of the script."""
+        self._packages: dict[tuple[frozenset[str], frozenset[str]], _Package] = {}
+        """The code packages, by the imported modules and the functions of the script."""
         self._values = WeakValueDictionary[str, StoredValue]()
 
     def encode(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> EncodedCall:
@@ -130,7 +146,9 @@ class CallEncoder:
         with self._lock:
             try:
                 nodes = self._encode_arguments(function, args, kwargs)
-                code, fingerprint = self._get_package(self._caller.code, nodes.get(VARIABLES_ARGUMENT, ()))
+                code, fingerprint, graph = self._get_package(self._caller.code, nodes.get(VARIABLES_ARGUMENT, ()))
+                if graph is not None and (files := self._find_named_files(graph, function, args, kwargs)):
+                    nodes[CODE_ARGUMENT] = {"files": map_leaves(files, escape)}
                 values = [self._share(Path(path).parent.name, content) for path, content in self._store.files.items()]
             finally:
                 self._caller.forget_values()
@@ -162,6 +180,16 @@ class CallEncoder:
             others=[*self._caller.code],
         )
 
+    def _find_named_files(
+        self, graph: Fingerprints, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> dict[str, list[str]]:
+        arguments: Mapping[str, Any] = {"*": args, **kwargs}
+        with suppress(TypeError, ValueError):  # The call reports its own error, or the function has no signature.
+            arguments = bind_arguments(function, args, kwargs)[1]
+        roots = graph.find([function, *self._caller.code])
+        names = graph.paths.list_for_call(roots, function, arguments, is_cached=True)
+        return graph.paths.find_files(names, is_cached=True)
+
     def _store_bytes(self, content: bytes) -> Json:
         return build_reference(self._store.write(lambda file: file.write(content)), "bytes")
 
@@ -176,8 +204,8 @@ class CallEncoder:
             raise TypeError("the key of its multiprocessing manager must not be sent to a shared server")
         return restore_proxy, (bytes(sys.modules["multiprocessing"].current_process().authkey), pickle.dumps(item))
 
-    def _get_package(self, code: Iterable[Any], variables: Iterable[str]) -> tuple[Upload, str]:
-        """Return the package and the fingerprint for some functions, classes, modules and names of variables."""
+    def _get_package(self, code: Iterable[Any], variables: Iterable[str]) -> _Package:
+        """Return the package for some functions, classes, modules and names of variables."""
         imports = {name.partition(":")[0] for name in variables if ":" in name}
         functions = set[str]()
         for item in code:
@@ -195,7 +223,10 @@ class CallEncoder:
         if key not in self._packages:
             package = FunctionPackage(None, directory=self._directory, imports=imports)
             fingerprint = package.compute_fingerprint(functions, imports - {self._script})
-            self._packages[key] = package.build(self._constants), fingerprint
+            graph = None
+            if self._is_cached:
+                graph = Fingerprints(CodeGraph(package.build_graph()), str(self._directory), lambda _: b"")
+            self._packages[key] = _Package(package.build(self._constants), fingerprint, graph)
         return self._packages[key]
 
     def _share(self, digest: str, content: bytes) -> StoredValue:

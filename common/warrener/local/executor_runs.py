@@ -173,6 +173,7 @@ class ExecutorRun:
                 imports_dir=imports_dir,
                 own_variables=[*(options.get("env") or ()), *(options.get("secrets") or ())],
                 is_own_server=is_own_server,
+                is_cached=bool(options.get("cache")),
             )
             self._start_run = partial(
                 DrivenRun,

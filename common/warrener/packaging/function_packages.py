@@ -163,8 +163,7 @@ class FunctionPackage:
         files = self._files | (constants.files if constants else {})
         files |= {EARLIER_MARKER_FILE: b""} if self._has_earlier_data else {}
         if self._has_workflow or self._has_earlier_data:
-            origins = {name: path for name, path in self._origins.items() if name in files or name in self._data}
-            fields = build_graph(self._modules, self._trees, self._data, origins)
+            fields = self.build_graph()
             files[GRAPH_FILE] = json.dumps(fields, separators=(",", ":")).encode()
             files |= {DATA_MARKER_FILE: b""} if self._data else {}
             graph = CodeGraph(fields)
@@ -174,6 +173,11 @@ class FunctionPackage:
         files[CATALOG_FILE] = json.dumps(catalog, sort_keys=True).encode()
         upload = Upload.from_contents(files, python=f"{get_host_name()}:{python}")
         return replace(upload, left_out=self._left_out)
+
+    def build_graph(self) -> dict[str, Json]:
+        """Return the fields of the package's `CodeGraph`."""
+        origins = {name: path for name, path in self._origins.items() if name in self._files or name in self._data}
+        return build_graph(self._modules, self._trees, self._data, origins)
 
     def _list_earlier_fingerprints(self) -> dict[str, str]:
         """Return what version 0.3 has given to each decorated function, and under the empty name to all others."""

@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, list_with_parents
-from warrener.packaging.data_references import DataFile, DataReferences, Use
+from warrener.packaging.data_references import DataFile, DataReferences
 from warrener.packaging.inert_statements import INERT_MODULES, InertStatements
 from warrener.packaging.module_names import (
     FunctionNode,
@@ -44,6 +44,8 @@ from warrener.packaging.module_names import (
     list_nodes,
     list_parameters,
 )
+from warrener.packaging.path_patterns import Use
+from warrener.packaging.project_references import ProjectReferences
 from warrener.sdk import code_graph
 
 _OWN_MODULE_LOOKUPS = frozenset({"builtins.globals", "builtins.eval"})
@@ -150,6 +152,20 @@ class _GraphBuilder:
             "names": {key: [numbers[node] for node in nodes] for key, nodes in self._by_name.items() if key},
             "origins": {**origins},
             "version": version,
+            **self._list_project_paths(numbers),
+        }
+
+    def _list_project_paths(self, numbers: Mapping[_Node, int]) -> dict[str, Json]:
+        references = ProjectReferences(self._names, self._targets)
+        paths = {
+            (numbers[(self._any_call if one.has_parameters else self._by_syntax)[one.owner]], one.use, one.pattern)
+            for one in references.find()
+        }
+        bodies = (node for syntax, node in self._by_syntax.items() if isinstance(syntax, FunctionNode | ast.ClassDef))
+        return {
+            "paths": [[*one] for one in sorted(paths)],
+            "definitions": {**references.list_definitions()},
+            "bodies": [numbers[node] for node in bodies],
         }
 
     # ── Nodes ──
@@ -338,7 +354,7 @@ class _GraphBuilder:
 
     def _resolve(self, expression: ast.AST, scope: _Scope) -> Target:
         """Return what an expression such as `a.b.c` refers to, and record that for it and for `a.b` and `a`."""
-        if self._files and isinstance(expression, ast.Attribute):
+        if isinstance(expression, ast.Attribute):
             self._resolve(expression.value, scope)
         first, *attributes = chain = get_chain(expression)
         imports = scope.imports.get(first, ())

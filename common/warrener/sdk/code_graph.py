@@ -7,7 +7,7 @@ and variables. Its fingerprint is a digest of the nodes that it can reach from t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 # The kinds of nodes. Other code has none.
@@ -59,6 +59,9 @@ class CodeGraph:
             importing it executes as `module:`.
         origins: The path of each file, from the workflow's directory.
         version: The digest of all modules.
+        paths: The number of a node, a use and a pattern for each path that the code may use unseen.
+        definitions: The patterns in the definition of each variable `module:name`.
+        bodies: The nodes that define a function or a class.
     """
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
@@ -66,6 +69,9 @@ class CodeGraph:
         self.names: dict[str, list[int]] = fields["names"]
         self.origins: dict[str, str] = fields["origins"]
         self.version: str = fields["version"]
+        self.paths: list[tuple[int, str, str]] = fields["paths"]
+        self.definitions: dict[str, list[str]] = fields["definitions"]
+        self.bodies = frozenset[int](fields["bodies"])
 
     def find(self, name: str, line: int = 0) -> list[int]:
         """Return the nodes for a module, or for `module:qualname`, which may be a function that starts at a `line`."""
@@ -79,14 +85,30 @@ class CodeGraph:
 
     def reach(self, roots: Iterable[int], *, enters_tasks: bool = True) -> list[int]:
         """Return some nodes, and all that they use directly or not, in order."""
+        return sorted(self._follow(roots, lambda _, target: enters_tasks or self.nodes[target].kind != TASK))
+
+    def reach_executed(self, roots: Iterable[int]) -> tuple[set[int], set[int]]:
+        """Return the nodes that a call may execute, and those that the imports of their modules may execute.
+
+        Unlike `reach`, this leaves out the functions and classes that an import merely defines.
+        """
+        imports = {number for name, numbers in self.names.items() if name.endswith(":") for number in numbers}
+
+        def is_executed(source: int, target: int) -> bool:
+            return self.nodes[target].kind != TASK and not (source in imports and target in self.bodies)
+
+        by_call = self._follow(roots, lambda source, _: source not in imports)
+        return by_call, self._follow(by_call & imports, is_executed)
+
+    def _follow(self, roots: Iterable[int], is_followed: Callable[[int, int], bool]) -> set[int]:
         found = {*roots}
         pending = [*found]
         while pending:
-            for number in self.nodes[pending.pop()].edges:
-                if number not in found and (enters_tasks or self.nodes[number].kind != TASK):
+            for number in self.nodes[source := pending.pop()].edges:
+                if number not in found and is_followed(source, number):
                     found.add(number)
                     pending.append(number)
-        return sorted(found)
+        return found
 
     def compute_digest(self, numbers: Iterable[int]) -> str:
         """Return the digest of the content of some nodes, which are in order."""

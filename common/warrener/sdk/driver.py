@@ -58,6 +58,7 @@ from warrener.sdk.exceptions import add_note, build_exception, is_group
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
+from warrener.sdk.named_files import PathName
 from warrener.sdk.outdated_originals import OutdatedOriginals, is_referenced
 from warrener.sdk.random_streams import is_generator
 from warrener.sdk.signatures import bind_arguments
@@ -228,6 +229,7 @@ class Call:
         self.fields: dict[str, Any] = {}
         self.arguments: dict[str, Any] = {}
         self.roots: frozenset[int] | None = None
+        self.path_names: frozenset[PathName] = frozenset()
         self.originals: dict[str, Any] = {}
         self.changes: Sequence[Sequence[Any]] = ()
         self.needs = list[Call]()
@@ -882,6 +884,10 @@ class Driver:
         if call.kind == "task":
             self._add_caller_state(call, options)
             self._add_fingerprint(call, options, [future.call for future in futures])
+            if self.fingerprints and call.roots is not None and not options.get("worker"):
+                call.path_names = self.fingerprints.paths.list_for_call(
+                    call.roots, request.subject.function, values, is_cached=bool(options.get("cache")), group=call.group
+                )
             if self._named_environment and "fingerprint" in call.fields:
                 text = json.dumps([call.fields["fingerprint"], self._named_environment])
                 call.fields = {**call.fields, "fingerprint": hashlib.sha256(text.encode()).hexdigest()}
@@ -1104,6 +1110,7 @@ class Driver:
             call.originals = {}
         call.error = error
         call.arguments = {}
+        call.path_names = frozenset()
         self._held -= not call.is_started
         self._keeping_calls -= call.keeps_process
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
@@ -1334,6 +1341,7 @@ class Driver:
         values = list[str]()
         try:
             if call.kind == "task":
+                self._add_named_files(call)
                 arguments, values = self._values.complete_arguments(call.arguments, self._get_argument)
                 task |= {"call": {**task["call"], "args": arguments}} if "call" in task else {"kwargs": arguments}
         except SerializationError as error:
@@ -1357,6 +1365,15 @@ class Driver:
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
             "values": values,
         }
+
+    def _add_named_files(self, call: Call) -> None:
+        """Give a task that can start the files that its code names. Its upstream tasks may have written them."""
+        if self.fingerprints and call.path_names:
+            options = call.request.options
+            declared = map(str, iter_leaves(options.get("inputs")))
+            files = self.fingerprints.paths.find_files(call.path_names, declared, is_cached=bool(options.get("cache")))
+            nodes = call.arguments["nodes"]
+            nodes[CODE_ARGUMENT] = {**nodes[CODE_ARGUMENT], **drop_empty({"files": files})}
 
     def _get_argument(self, name: str) -> tuple[bool, Any]:
         """Return whether the result of the call with this name is encoded, and that result."""

@@ -104,6 +104,15 @@ def drop_hidden_arguments(kwargs: Any) -> Any:
     return {name: node for name, node in kwargs.items() if name not in HIDDEN_ARGUMENTS}
 
 
+def get_named_files(kwargs: Any) -> dict[str, list[str]]:
+    """Return what `warrener.sdk.named_files` has put into the encoded arguments of a function job."""
+    found = kwargs
+    for name in (CODE_ARGUMENT, VALUE, "files"):
+        found = found.get(name) if isinstance(found, dict) else None
+    lists = found.items() if isinstance(found, dict) else ()
+    return {use: [one for one in paths if isinstance(one, str)] for use, paths in lists if isinstance(paths, list)}
+
+
 def drop_encryption(kwargs: dict[str, Any]) -> dict[str, Any]:
     """Return what identifies the work in some encoded arguments: not the state, nor how a pickle was encrypted."""
 

@@ -5,6 +5,7 @@ The call also gets the hidden argument `CODE_ARGUMENT`, which is no part of its 
     parts       a short digest of each file, and of each `file:name` in it, from which a miss learns what has changed
     roots       the nodes of `warrener.sdk.code_graph` at which the call starts, if the package has data files
     unread      the entries of `VARIABLES_ARGUMENT` that only other code reads, and that the key therefore leaves out
+    files       the project's files that its code names; see `warrener.sdk.named_files`
     earlier     the fingerprint that version 0.3 has given to the function, for the reruns of its runs
 """
 
@@ -25,6 +26,7 @@ from warrener.sdk import code_graph, variables
 from warrener.sdk.code_graph import CodeGraph
 from warrener.sdk.code_references import unwrap
 from warrener.sdk.conversion import get_module_name
+from warrener.sdk.named_files import PathNames
 from warrener.sdk.packaged_files import ProjectCopies
 
 _MAX_PARTS = 60
@@ -48,10 +50,14 @@ class Fingerprints:
         graph: The package's graph.
         directory: The workflow's directory, if this host has it.
         read_file: Returns the content of a file in the package.
+
+    Attributes:
+        paths: Finds the files that the calls name besides.
     """
 
     def __init__(self, graph: CodeGraph, directory: str | None, read_file: Callable[[str], bytes]) -> None:
         self._graph = graph
+        self.paths = PathNames(graph, directory)
         self._read_file = read_file
         self._compiled: dict[str, CodeType | None] = {}
         self._copies = copies = ProjectCopies(graph, directory) if directory else None

@@ -1,8 +1,8 @@
 """Resolves the inputs of a job. Staging, the result cache and dry runs all use `InputResolver`, so they agree.
 
-A job's inputs are its declared `inputs`, and the files that its command, scripts or arguments name. A job that
-declares no `inputs` and has a private directory also gets the outputs of its upstream tasks. A relative path is looked
-up in those outputs first, then in the files that were uploaded with the workflow, and then in the workflow's directory.
+A job's inputs are its declared `inputs`, and the files that its command, scripts, code or arguments name. A job
+that declares no `inputs` and has a private directory also gets the outputs of its upstream tasks. A relative path is
+looked up in those outputs first, then in the files uploaded with the workflow, and then in the workflow's directory.
 An absolute path is read in place on the job's host. URLs are left to the job worker.
 
 Each file `X` among them brings its *companions*, the files `X.*` beside it, because programs open indexes unasked.
@@ -16,6 +16,7 @@ This module also runs on the hosts of jobs, where it can import only the standar
 from __future__ import annotations
 
 import errno
+import glob
 import json
 import os
 import posixpath
@@ -52,7 +53,8 @@ from warrener.files.manifest import (
 from warrener.files.workspace import iter_project_files
 from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
-from warrener.sdk.encoding import drop_hidden_arguments
+from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
+from warrener.sdk.path_marks import PASS, READ
 from warrener.workflows.command_words import (
     CommandWord,
     list_argument_words,
@@ -272,6 +274,17 @@ class SourceReader:
                 return [self.add_digest(entry, is_fast=is_fast) for entry in entries]
         return []
 
+    def list_used(self, pattern: str, directory: Path) -> Iterator[Entry]:
+        """Yield the readable files for a path or a pattern of `warrener.sdk.named_files`, with digests."""
+        name = pattern.rstrip("/")
+        is_literal = self.find(_join(directory, name)) is not None
+        for match in [name] if is_literal else glob.iglob(name, root_dir=directory, recursive=True):
+            path = _join(directory, match)
+            with suppress(TaskFailedError, OSError, ValueError):  # The code may not mean it.
+                for entry in self.list_entries(match, path) if name != pattern or os.path.isfile(path) else ():
+                    with suppress(OSError):  # Another task may have removed it.
+                        yield self.add_digest(entry, is_fast=True)
+
     def list_companions(self, name: str, base: Path) -> list[str]:
         """Return the paths of the readable regular files `name.*`. A relative `name` is relative to `base`."""
         path = _join(base, name)
@@ -291,7 +304,7 @@ class SourceReader:
         Raises:
             TaskFailedError: If a declared path is missing or not allowed.
         """
-        found: dict[str, Entry] = {}
+        found = {entry.path: entry for pattern in inputs.used for entry in self.list_used(pattern, Path("/"))}
         for name in (name.rstrip("/") for name in inputs.named if name.endswith("/")):
             found.update((entry.path, entry) for entry in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
         for name in (*inputs.declared, *filter(self._is_readable_file, inputs.named)):
@@ -371,6 +384,7 @@ class InputResolver:
         earlier: Iterable[Entry] = (),
         is_fast: bool = False,
         missing_ok: bool = False,
+        left: Collection[str] = (),
     ) -> JobInputs:
         """List everything that the job reads.
 
@@ -380,6 +394,7 @@ class InputResolver:
             earlier: Upstream outputs that it gets in any case, because it got them when it last ran.
             is_fast: Whether the size and time of a large file that is read in place stand for its content.
             missing_ok: Whether to ignore declared inputs that do not exist.
+            left: The real paths of the files that a cached function has written when it last ran.
 
         Raises:
             TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
@@ -399,7 +414,7 @@ class InputResolver:
             elif not self._add_declared(name) and not missing_ok:
                 raise self._build_missing_error(name)
         declared = {*self._found}
-        words = self._add_named(list_job_words(spec))
+        words = self._add_named([*list_job_words(spec), *self._list_module_literals()])
         outside = sorted(path for path in self._found.keys() - declared if path.startswith("../"))
         if outside and is_private and not missing_ok:  # Only declared inputs make room above a private directory.
             raise TaskFailedError(
@@ -410,6 +425,7 @@ class InputResolver:
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
+        used = self._add_used(words, left)
         if conflict := next(filter(_is_conflict, self._found.values()), None):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -427,7 +443,7 @@ class InputResolver:
         ignored = sorted(self._ignored.difference(self._found))
         probes = self._probes if self._is_traceable and is_private else None
         return JobInputs(
-            entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts, self._code, probes
+            entries, AbsoluteInputs(absolute, named, is_fast, used), ignored, words, conflicts, self._code, probes
         )
 
     def _probe(self, kind: ProbeKind, name: str) -> Sequence[str]:
@@ -654,6 +670,34 @@ class InputResolver:
                 self._add(upstream if is_path or upstream[0][:2] == (name, "file") else ())
             elif is_path or os.path.isfile(self._directory / name):
                 self._add(self._reader.list_optional(name, self._directory / name, is_fast=is_fast))
+
+    def _list_module_literals(self) -> list[CommandWord]:
+        """Return the files that the module of a YAML task's function names, if the job reads them in place."""
+        spec = self._spec
+        if spec.function is None or self._is_private or spec.gets_upstream or spec.is_workflow_function:
+            return []
+        base = spec.function.partition(":")[0].replace(".", "/")
+        paths = (path for path in (f"{base}.py", f"{base}/__init__.py") if self._is_source(path))
+        words = (word for path in paths for word in self._list_used_words(ScriptRequest(path), ()))
+        return [word for word in words if word.use == "literal"]
+
+    def _add_used(self, words: set[CommandWord], left: Collection[str]) -> list[str]:
+        """Add the files that a function's code names, also to `words`. Return the patterns for the job's host."""
+        named = get_named_files(self._spec.kwargs)
+        absolute = list[str]()
+        for pattern in (*named.get(READ, ()), *named.get(PASS, ())):
+            own = () if pattern in named.get(READ, ()) else left
+            if pattern.startswith("/"):
+                absolute += () if os.path.realpath(pattern) in own else [pattern]
+                words.add(CommandWord(pattern, is_fragment=True, use="literal"))
+            elif self._directory is not None and not self._is_private:
+                for entry in self._reader.list_used(pattern, self._directory):
+                    is_output = self._written.overlaps(entry.path) or entry.source in own
+                    is_code = entry.path.endswith(".py") and entry.path != pattern
+                    if entry.kind == "file" and not (is_output or is_code or entry.path in self._found):
+                        self._add(self._select_upstream(entry.path) or [entry])
+                        words.add(CommandWord(entry.path, is_fragment=True, use="literal"))
+        return absolute
 
     def _add_word(self, word: CommandWord) -> list[Entry]:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""

@@ -460,7 +460,7 @@ class InputExaminer:
         inputs = await run_in_thread(self._list_unread, batch, spec, query)
         entries = [*inputs.entries]
         if inputs.absolute.declared:
-            absolute = inputs.absolute._replace(named=(), is_fast=True)
+            absolute = inputs.absolute._replace(named=(), is_fast=True, used=())
             entries += await self._files.host.inspect(batch.dispatch.project, absolute)
         sizes = {entry.path: entry.size_bytes for entry in entries if entry.kind == "file"}
         sizes |= await self._files.url_inputs.list_sizes(spec, batch.files.local, report_wait, batch.dispatch)
@@ -579,7 +579,10 @@ class InputExaminer:
         if project_dir and upload and (param_files := [e for e in upload.manifest.select(PARAM_FILES_DIR) if e.digest]):
             place_files(param_files, project_dir, batch.files.local)
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
-        inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
+        left = self._files.writes.list_left(spec) if project_dir else ()
+        inputs = resolver.resolve(
+            is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast, left=left
+        )
         if given is None and spec.upstream_outputs:
             _check_named_inputs(spec, inputs, batch.reader)
         fix_versions = None
@@ -668,7 +671,7 @@ class InputExaminer:
                 f"the job uses {local[0]}, but its target {self._files.host.name} gets the files of the "
                 "workflow's directory only by their relative paths; use such a path, or give the task `target: local`",
             )
-        if inputs.absolute.declared or inputs.absolute.named:
+        if inputs.absolute.declared or inputs.absolute.named or inputs.absolute.used:
             try:
                 found = await self._files.host.inspect(batch.dispatch.project, inputs.absolute)
             except TaskFailedError as error:

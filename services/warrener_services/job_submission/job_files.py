@@ -237,7 +237,7 @@ class JobFiles(JobStorage):
         self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry], versions: SourceVersions
     ) -> list[ContainerMount]:
         """Record that a job starts in the workflow's directory, and return its further mounts. This blocks."""
-        if (inputs or spec.outputs) and not spec.is_workflow_function:
+        if not spec.is_workflow_function:
             self.writes.begin(dispatch, spec, directory, inputs)
         versions.begin_job(dispatch.n, spec)
         return self._hide_own_directories(directory) if spec.is_in_container else []

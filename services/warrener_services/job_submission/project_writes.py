@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,8 +20,20 @@ from warrener.files.workspace import iter_project_files
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.encoding import drop_encryption
-from warrener.sdk.journal import CREATED, NAMED, REPLACED, RETURNED, Journal, Writes, get_signature, iter_tree
+from warrener.sdk.encoding import drop_encryption, get_named_files
+from warrener.sdk.journal import (
+    APPENDED,
+    CREATED,
+    NAMED,
+    REPLACED,
+    RETURNED,
+    UPDATED,
+    Journal,
+    Writes,
+    get_signature,
+    iter_tree,
+)
+from warrener.sdk.path_marks import PASS, UPDATE, WRITE
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import is_script
 
@@ -42,11 +54,21 @@ class ProjectWrites:
         return Journal(str((self._site.journals_dir / chain).absolute()))
 
     def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Iterable[Entry]) -> None:
-        """Note the inputs that a job is allowed to change."""
+        """Note the inputs that a job is allowed to change, and the other files that its code names."""
         declared = PathPatterns(spec.inputs)
         names = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
         paths = [*(os.path.realpath(directory / name) for name in names), *_list_outputs(spec, directory)]
-        self.open_journal(dispatch.chain_id).note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
+        named = get_named_files(spec.kwargs)
+        written = (os.path.realpath(directory / name) for use in (PASS, WRITE) for name in named.get(use, ()))
+        paths += (path for path in (*written, *self.list_left(spec)) if not Path(path).is_dir())
+        databases = [os.path.realpath(directory / name) for name in named.get(UPDATE, ())]
+        journal = self.open_journal(dispatch.chain_id)
+        for use, found in ((NAMED, paths), (UPDATED, databases)):
+            journal.note(dispatch.ref.file_name, get_writer(dispatch), found, use)
+
+    def list_left(self, spec: JobSpec) -> Collection[str]:
+        """Return the files that a function has left, if its code names any that are inputs unless it writes them."""
+        return self._load_left(spec) if PASS in get_named_files(spec.kwargs) else ()
 
     def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
         """Record what a job has changed, however it has ended. Return the result of `Journal.close`."""
@@ -56,6 +78,10 @@ class ProjectWrites:
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
         """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
         made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
+        root = os.path.realpath(spec.directory or "/")
+        passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
+        # These are no inputs from now on, although the function may read them. So they must stay as they are.
+        made |= {path: use if use == APPENDED else RETURNED for path, use in uses.items() if path in passed}
         left = {path: use for path, use in made.items() if os.path.lexists(path)}
         record = self._locate_record(spec)
         if left:

@@ -46,6 +46,7 @@ _SHIPPED_MODULES = {
         "runner/*.py",
         "sdk/__init__.py",
         "sdk/encoding.py",
+        "sdk/path_marks.py",
         "targets/*.py",
         "workflows/__init__.py",
         "workflows/command_words.py",

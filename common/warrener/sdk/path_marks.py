@@ -1,0 +1,47 @@
+"""The syntax of the patterns that stand for the paths in a package's code. See `warrener.packaging.path_patterns`."""
+
+from __future__ import annotations
+
+import re
+
+UNKNOWN = "\0"
+"""Any text."""
+PACKAGE = "\1"
+"""Any directory of the package, or one above it."""
+PARAMETER = re.compile("\2(\\w+)\3")
+VARIABLE = re.compile("\4([^\5]+)\5")
+"""Has a name such as `flow:DATA`."""
+STEP = re.compile("\6([^\6\7]*)\7")
+"""Takes an attribute or an item from the parameter or the variable before it. Its name is a pattern."""
+ANY_MARK = re.compile("[\0-\7]")
+TOKEN = re.compile(r"""(>\s*|\b(?i:to)\s+(?=['"]))?['"]?([^\s'"`(),;=<>|\[\]]+)""")
+"""A word of a command or a query, after what says that it is written to."""
+
+# How code uses a path in a way that Python's audit events may not show.
+READ = "read"
+UPDATE = "update"
+"""It connects to a database."""
+WRITE = "write"
+PASS = "pass"  # noqa: S105
+"""It gives the path to a library or a program, which may do anything with it."""
+MENTION = "mention"
+
+
+def mark_parameter(name: str) -> str:
+    """Return the mark for a parameter."""
+    return f"\2{name}\3"
+
+
+def mark_variable(module: str, name: str) -> str:
+    """Return the mark for a global variable."""
+    return f"\4{module}:{name}\5"
+
+
+def mark_step(name: str) -> str:
+    """Return the mark for an attribute or an item."""
+    return f"\6{name}\7"
+
+
+def strip_database_url(word: str) -> str:
+    """Return the path in the URL of a database file. Any other word stays as it is."""
+    return re.sub(r"^(file|sqlite|duckdb):(///)?|\?mode=.*", "", word)
