@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 import structlog
-from hypothesis import find, settings, strategies
+from hypothesis import given, settings, strategies
 from hypothesis.internal.conjecture import providers
 
 from tests.support import sampling
@@ -115,7 +115,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Freeze existing objects, so that the garbage collector does not rescan all modules and thousands of tests."""
     # At its first use, Hypothesis asks the collector who refers to its generator, and frozen objects would not count.
-    find(strategies.none(), lambda _: True)
+    given(strategies.none())(lambda _: None)()
     gc.freeze()
     gc.enable()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
