@@ -93,13 +93,13 @@ class OutdatedOriginals:
         """Check from now on what the user's code reads in this thread."""
         if not self._outdated:
             return
+        sys.settrace(self._enter)  # Beside a tool of `sys.monitoring`, a frame gets no opcodes if it asks before this.
         frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
         while frame is not None:
             if _is_users(frame):
-                frame.f_trace_opcodes = True
                 frame.f_trace = self._trace
+                frame.f_trace_opcodes = True
             frame = frame.f_back
-        sys.settrace(self._enter)
 
     def _enter(self, frame: FrameType, _event: str, _argument: Any) -> Any:
         if not _is_users(frame):

@@ -167,3 +167,17 @@ def test_argument_is_forgotten_only_if_nothing_else_has_a_part_of_it() -> None:
     kept = [1]
     arguments = {"kept": kept, "holder": [[kept]], "temporary": [[1], bytearray(1)], "number": 1}
     assert [name for name in arguments if is_referenced(arguments, name)] == ["kept", "holder"]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="this Python has no sys.monitoring")
+def test_use_of_the_original_is_found_while_another_tool_monitors_lines() -> None:
+    monitoring = sys.monitoring
+    monitoring.use_tool_id(4, "coverage")
+    monitoring.register_callback(4, monitoring.events.LINE, lambda *_: None)
+    monitoring.set_events(4, monitoring.events.LINE)
+    try:
+        refusal = run_function("clean(rows); len(rows)")
+    finally:
+        monitoring.set_events(4, 0)
+        monitoring.free_tool_id(4)
+    assert refusal.startswith("clean has changed its argument rows")
