@@ -59,12 +59,9 @@ class ProjectWrites:
         names = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
         paths = [*(os.path.realpath(directory / name) for name in names), *_list_outputs(spec, directory)]
         named = get_named_files(spec.kwargs)
-        written = (os.path.realpath(directory / name) for use in (PASS, WRITE) for name in named.get(use, ()))
+        written = (os.path.realpath(directory / name) for use in (PASS, WRITE, UPDATE) for name in named.get(use, ()))
         paths += (path for path in (*written, *self.list_left(spec)) if not Path(path).is_dir())
-        databases = [os.path.realpath(directory / name) for name in named.get(UPDATE, ())]
-        journal = self.open_journal(dispatch.chain_id)
-        for use, found in ((NAMED, paths), (UPDATED, databases)):
-            journal.note(dispatch.ref.file_name, get_writer(dispatch), found, use)
+        self.open_journal(dispatch.chain_id).note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
 
     def list_left(self, spec: JobSpec) -> Collection[str]:
         """Return the files that a function has left, if its code names any that are inputs unless it writes them."""
@@ -73,6 +70,8 @@ class ProjectWrites:
     def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
         """Record what a job has changed, however it has ended. Return the result of `Journal.close`."""
         journal = self.open_journal(dispatch.chain_id)
+        databases = [os.path.realpath(directory / name) for name in get_named_files(spec.kwargs).get(UPDATE, ())]
+        journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
         return journal.close(dispatch.ref.file_name, get_writer(dispatch), _list_outputs(spec, directory))
 
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
