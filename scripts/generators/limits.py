@@ -18,7 +18,7 @@ _RETRY = "The status is 429, and the clients retry."
 
 SECTIONS = {
     "Workflow files": [
-        ("Size of a workflow", f"{_FLOWS}.spec.workflow:MAX_WORKFLOW_BYTES", "Use `for_each` with a table."),
+        ("Size of a workflow", f"{_FLOWS}.spec.base:MAX_WORKFLOW_BYTES", "Use `for_each` with a table."),
         ("Size of a file with parameters or a configuration", "warrener.fs.safe_io:MAX_INPUT_BYTES", _USE_FILES),
         ("Levels of nesting", "warrener.core.validation_messages:MAX_DEPTH", "Flatten the value."),
         ("Values in a file, with aliases expanded", f"{_FLOWS}.yaml_reader:MAX_NODES", _USE_FILES),

@@ -33,10 +33,10 @@ from warrener.messages.base import encode
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome, FullLogPage, FullLogRequest
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.runtime.messaging import request_reply
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
+from warrener_services.control_plane.worker_requests import request_reply
 
 # The attacker's name is a prefix of the victim's.
 ATTACKER, VICTIM = "lab", "lab-2"

@@ -31,7 +31,7 @@ from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import QueueRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, FullLogPage, FullLogRequest, LogBatch, LogChunk
-from warrener.runtime.messaging import request_reply
+from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.kinds.dead_letters import build_replay_message
 from warrener_services.scheduler.handlers.message_decoding import build_dead_letter
 from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote, urlencode
+from urllib.parse import quote, urlencode
 
-from warrener.api.kinds import KINDS
 from warrener.api.links import API_PREFIX, is_path_segment
+from warrener.api.request_needs import list_affected_runs, needs_scheduler
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
 from warrener.core.json_utils import Json, dump_json_unicode
@@ -36,14 +36,6 @@ _LARGE_BODY_BYTES = 512 * 1024
 LONG_POLL_S = 20.0
 DEFAULT_IN_FLIGHT = 1_000
 """The default number of concurrent calls in a `map`."""
-
-
-_HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/results|/cleanups|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
-    r"|/runs/[^/]+/(check-inputs|delete)|/(cache|me/|projects|uploads).*"
-    + "".join(f"|/(?:{kind.path_pattern})" for kind in KINDS.values() if not kind.needs_scheduler)
-)
-"""The paths of requests that only read or store something, although their method is not GET."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,18 +73,12 @@ class HttpRequest:
     @property
     def needs_scheduler(self) -> bool:
         """Whether the request needs a scheduler or a worker, and not only the gateway."""
-        return self.method != "GET" and not _HANDLED_BY_GATEWAY.fullmatch(self.path)
+        return needs_scheduler(self.method, self.path)
 
     @property
     def affected_runs(self) -> Sequence[str] | None:
         """The runs that the request may set to work: empty if it may be any run, and `None` if there are none."""
-        if not self.needs_scheduler:
-            return None
-        if self.path in ("/runs/cancel", "/runs/rerun") and isinstance(self.body, dict):
-            runs = self.body.get("runs")
-            return [*map(str, runs)] if isinstance(runs, list) else []
-        found = re.fullmatch(r"/runs/([^/]+)/.*", self.path)
-        return [unquote(found[1])] if found else []
+        return list_affected_runs(self.path, self.body) if self.needs_scheduler else None
 
     @property
     def content(self) -> bytes:

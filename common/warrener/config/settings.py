@@ -32,6 +32,7 @@ from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalNam
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
+from warrener.core.duration_fields import Duration, LeaseDuration, PositiveDuration
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.pilots import PilotConfig
@@ -43,7 +44,6 @@ from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with
 from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
-from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration
 
 _HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
 _UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")

@@ -19,7 +19,7 @@ from warrener.fs.project_environment import UV_LOCK, find_environment_root, find
 from warrener.fs.python_projects import find_project_root
 from warrener.packaging.user_code import convert_user_error, is_user_file
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.workflows.loader import read_source_file
+from warrener.workflows.yaml_reader import read_source_file
 
 
 class _UncachedLoader(SourceFileLoader):

@@ -11,11 +11,11 @@ case, and restarting the service would not help.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import structlog
 
@@ -26,15 +26,10 @@ from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership.base import ClusterMembership
-from warrener.runtime.disks import report_service_disks
 from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
-
-if TYPE_CHECKING:  # Workers have no database access, and start faster without importing its modules.
-    from warrener.db.base import Store
-
 
 log = structlog.get_logger(__name__)
 
@@ -200,7 +195,8 @@ async def monitor_service(
     name: str,
     *,
     broker: Broker,
-    store: Store | None = None,
+    check_store: HealthCheck | None = None,
+    watch: Callable[[], Coroutine[None, None, None]] | None = None,
     membership: ClusterMembership | None = None,
     requires_membership: bool = False,
     extra_checks: Mapping[str, HealthCheck] | None = None,
@@ -210,9 +206,8 @@ async def monitor_service(
     """Run the broker watchdog and the health endpoint of a service while the context is open.
 
     `name` is the prefix of the names of the service's own queues. The health of the service's dependencies is also
-    exported as metrics. A service that passes its `store` raises alerts about its disks, unless it is part of a local
-    server, whose workers report the same disks. A worker passes its inbox as `probe_route`. A process that only hosts
-    workers, each with its own watchdog, turns `sends_probes` off.
+    exported as metrics. `watch` runs as long as the context is open. A worker passes its inbox as `probe_route`. A
+    process that only hosts workers, each with its own watchdog, turns `sends_probes` off.
 
     Raises:
         InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
@@ -220,7 +215,7 @@ async def monitor_service(
     """
     has_watchdog = sends_probes and not settings.has_memory_broker
     watchdog = BrokerWatchdog(broker, name, SystemRandom(), route=probe_route) if has_watchdog else None
-    dependency_checks = _build_health_checks(broker, watchdog, store, membership)
+    dependency_checks = _build_health_checks(broker, watchdog, check_store, membership)
     checks = {**dependency_checks, **(extra_checks or {})}
     optional = frozenset() if requires_membership else frozenset({"gossip"})
     with (
@@ -237,8 +232,8 @@ async def monitor_service(
                     background.append(tasks.create_task(serve_health(health, sock)))
                 if watchdog is not None:
                     background.append(tasks.create_task(_run_watchdog(watchdog, service, settings)))
-                if store is not None and not settings.has_memory_broker:
-                    background.append(tasks.create_task(report_service_disks(store, settings.state, settings.host)))
+                if watch is not None:
+                    background.append(tasks.create_task(watch()))
                 try:
                     yield
                 finally:
@@ -256,7 +251,10 @@ async def _run_watchdog(watchdog: BrokerWatchdog, service: str, settings: Settin
 
 
 def _build_health_checks(
-    broker: Broker, watchdog: BrokerWatchdog | None, store: Store | None, membership: ClusterMembership | None
+    broker: Broker,
+    watchdog: BrokerWatchdog | None,
+    check_store: HealthCheck | None,
+    membership: ClusterMembership | None,
 ) -> Mapping[str, HealthCheck]:
     checks: dict[str, HealthCheck] = {}
 
@@ -264,12 +262,7 @@ def _build_health_checks(
         return broker.get_error() or (watchdog.get_error() if watchdog else "")
 
     checks["broker"] = check_broker
-    if store is not None:
-
-        async def check_store() -> str:
-            await store.read(lambda tx: tx.diagnostics.list_dead_letters(1))
-            return ""
-
+    if check_store is not None:
         checks["store"] = check_store
     if membership is not None:
 

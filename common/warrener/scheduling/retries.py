@@ -2,8 +2,6 @@
 
 A failure has a cause, and often the exit code of the command that failed. `exit:75` denotes a cause with a specific
 code. As in shells, a command that was killed by signal 9 has the code 137.
-
-This module also parses and formats the durations used in workflow files.
 """
 
 from __future__ import annotations
@@ -16,7 +14,6 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import (
-    AfterValidator,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -27,6 +24,10 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.duration_fields import (
+    Duration,
+    PositiveDuration,
+)
 from warrener.core.durations import MAX_DURATION, parse_duration
 from warrener.core.errors import FailureCause
 from warrener.core.sizes import SIZE_REGEX, parse_size
@@ -38,46 +39,6 @@ if TYPE_CHECKING:
 
 JITTER = 0.1
 """Retry delays vary randomly by ± this fraction, so that tasks that failed together are not retried together."""
-
-
-def _require_positive(value: timedelta) -> timedelta:
-    if not value:
-        raise ValueError("must be longer than 0")
-    return value
-
-
-MIN_LEASE = timedelta(seconds=2)
-
-
-def _require_min_lease(value: timedelta) -> timedelta:
-    if value < MIN_LEASE:
-        raise ValueError(f"must be {MIN_LEASE.seconds}s or more, or the lease ends before a worker can start the task")
-    return value
-
-
-def _serialize_seconds(value: timedelta) -> float:
-    seconds = value.total_seconds()
-    return int(seconds) if seconds.is_integer() else seconds
-
-
-DURATION_SCHEMA = {
-    "type": ["number", "string"],
-    "minimum": 0,
-    "pattern": r"^\s*(\d+(\.\d+)?\s*|(\d+(\.\d+)?\s*(ms|s|m|h|d)\s*)+)$",
-    "examples": ["30s", "1h30m"],
-}
-Duration = Annotated[
-    timedelta,
-    BeforeValidator(parse_duration),
-    WithJsonSchema(DURATION_SCHEMA, mode="validation"),
-    PlainSerializer(_serialize_seconds, return_type=float),
-]
-"""A duration field. It accepts seconds or text such as `30s`, `5m`, `2h`, `1d` and `500ms`, and serializes to seconds.
-"""
-
-PositiveDuration = Annotated[Duration, AfterValidator(_require_positive)]
-
-LeaseDuration = Annotated[Duration, AfterValidator(_require_min_lease)]
 
 
 # ── Resource growth ──────────────────────────────────────────────────────────────────────────────────────────────

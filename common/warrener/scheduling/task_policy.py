@@ -12,10 +12,11 @@ from typing import Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from warrener.core.duration_fields import PositiveDuration
 from warrener.core.field_types import Seconds
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.joins import JoinMode
-from warrener.scheduling.retries import PositiveDuration, RetryPolicy, RetryResourceGrowth
+from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
 
 OnLost = Literal["retry", "hold", "fail"]
 QueueOrder = Literal["path", "fifo", "lifo"]

@@ -33,7 +33,6 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
-from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.embedded_files import EMBEDDED_FILES_FIELD, RecordingFileReader
 from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -47,7 +46,7 @@ from warrener.workflows.spec.workflow import IncludeSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings
 from warrener.workflows.workflow_values import ValuesFile, parse_values_file, read_declarations, read_layers
-from warrener.workflows.yaml_reader import Locator, build_locator, parse_spelled, parse_yaml
+from warrener.workflows.yaml_reader import Locator, build_locator, parse_spelled, parse_yaml, read_source_file
 
 
 def inline_software_files(
@@ -360,17 +359,6 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
     sources = [] if definition.get("code") else find_source_paths(definition, directory)
     definition = omit_unused_config(definition, directory)
     return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
-
-
-def read_source_file(path: Path, name: str) -> str:
-    """Return the text of a file. Raise `InvalidWorkflowError` if it cannot be read."""
-    try:
-        return read_text_limited(path)
-    except OSError as error:
-        if "\n" in name:
-            reason = "expected a file name, got text with several lines"
-            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or pass a mapping"]) from error
-        raise InvalidWorkflowError([f"{name}: cannot be read: {error.strerror or error}"]) from error
 
 
 def load_config_file(path: Path, validate: Callable[[Json, Callable[[Any], str]], object]) -> dict[str, Json]:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, WithJsonSchema, model_validator
 
+from warrener.core.duration_fields import Duration, PositiveDuration
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import NAME_REGEX, is_valid_name
 from warrener.core.json_utils import Json, dump_json
@@ -44,7 +45,7 @@ from warrener.scheduling.limits import (
     merge_limit_uses,
 )
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
-from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
+from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.task_policy import QueueOrder
 from warrener.workflows.planning.plan import RunAttributes, RunPlan, TaskPlan, add_limits
 from warrener.workflows.spec.base import SpecModel, validate_model

@@ -30,6 +30,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, model_validator
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
@@ -45,7 +46,6 @@ from warrener.core.validation_messages import (
     sort_problems,
 )
 from warrener.plugins import PluginError
-from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.spec.base import (
     NameSyntaxRule,

@@ -14,14 +14,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import yaml
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation_messages import MAX_DEPTH, JsonPath, format_path
-from warrener.workflows.spec.workflow import get_size_error
+from warrener.core.validation_messages import (
+    MAX_DEPTH,
+    JsonPath,
+    format_path,
+)
+from warrener.fs.safe_io import read_text_limited
+from warrener.workflows.spec.base import get_size_error
 from warrener.workflows.yaml_errors import (
     explain_colon_in_value,
     explain_pasted_text,
@@ -368,3 +374,14 @@ def _get_merge_sources(event: yaml.Event, value: Json) -> list[dict[str, Json]]:
     if not all(isinstance(item, dict) for item in found):
         raise _UnsupportedYamlError(event, "<<: takes a mapping, or a list of mappings")
     return found
+
+
+def read_source_file(path: Path, name: str) -> str:
+    """Return the text of a file. Raise `InvalidWorkflowError` if it cannot be read."""
+    try:
+        return read_text_limited(path)
+    except OSError as error:
+        if "\n" in name:
+            reason = "expected a file name, got text with several lines"
+            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or pass a mapping"]) from error
+        raise InvalidWorkflowError([f"{name}: cannot be read: {error.strerror or error}"]) from error

@@ -12,6 +12,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 
 from warrener.config.base import OptionalPath
 from warrener.config.settings import Settings
+from warrener.core.duration_fields import Duration, PositiveDuration
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.pools import (
@@ -25,9 +26,7 @@ from warrener.core.validation_messages import (
     format_problems,
 )
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.workflows.loader import read_source_file
-from warrener.workflows.yaml_reader import build_locator, parse_yaml
+from warrener.workflows.yaml_reader import build_locator, parse_yaml, read_source_file
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.(.+)")

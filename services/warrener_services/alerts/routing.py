@@ -18,6 +18,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
+from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.field_types import validate_email_address
 from warrener.core.ids import DEFAULT_PROJECT
@@ -25,10 +26,8 @@ from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import convert_validation_error, format_path
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, TASK_FAILURE_KINDS, Alert, AlertKind, Severity
-from warrener.scheduling.retries import PositiveDuration
-from warrener.workflows.loader import read_source_file
 from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
-from warrener.workflows.yaml_reader import parse_yaml
+from warrener.workflows.yaml_reader import parse_yaml, read_source_file
 
 _TIME_PATTERN = re.compile(r"([01]?[0-9]|2[0-4]):([0-5][0-9])")
 Day = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]

@@ -32,7 +32,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener.workflows.spec.application import APPLICATION_FIELD
+from warrener.workflows.spec.base import APPLICATION_FIELD
 from warrener.workflows.spec.notify import OWNER, is_webhook
 from warrener_services.alerts.grouping import IncidentChange, RunReport, UserNotice
 

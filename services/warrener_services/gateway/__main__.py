@@ -29,12 +29,12 @@ from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
-from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, get_ui_socket_path, open_ui_socket
 from warrener.targets.site_files import open_site_files
+from warrener_services.control_plane.monitoring import monitor_control_service
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.contents import GatewayStore
@@ -107,7 +107,9 @@ async def run(
                 metrics=GatewayMetrics(settings.gateway_metrics),
             )
             async with (
-                monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store),
+                monitor_control_service(
+                    settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store
+                ),
                 _migrate_uploads(gateway),
                 _clean_in_background(gateway, settings, stores.site),
             ):

@@ -9,7 +9,6 @@ overhead per request is too high.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
@@ -26,8 +25,8 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
+from warrener.api.request_needs import list_affected_runs, needs_scheduler
 from warrener.api.runs import ChoiceView, PollResultsRequest, RunResult
-from warrener.client.requests import HttpRequest
 from warrener.core.errors import ChoiceRequiredError, InvalidSettingsError, WarrenerError
 from warrener.core.json_utils import parse_json_object
 from warrener.plugins import PluginError, PluginGroup
@@ -186,10 +185,10 @@ async def _use_local_server(server: LocalServer, app: AsgiApp, scope: Scope, rec
         server.record_activity()
         is_action = scope["method"] != "GET" and path.startswith(API_PREFIX)
         if is_action and (scope[SESSION_SCOPE_KEY] is not None or not server.has_scheduler):
-            request = HttpRequest(scope["method"], path.removeprefix(API_PREFIX))
-            if request.needs_scheduler:
+            path = path.removeprefix(API_PREFIX)
+            if needs_scheduler(scope["method"], path):
                 body = (await receive()).get("body", b"")  # The request guard has read all of it.
-                runs = replace(request, body=parse_json_object(body.decode(errors="replace"))).affected_runs
+                runs = list_affected_runs(path, parse_json_object(body.decode(errors="replace")))
                 receive = replay_body(body, receive)
     if runs is None:
         await app(scope, receive, send)

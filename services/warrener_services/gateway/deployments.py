@@ -55,7 +55,7 @@ from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, get_owner_rejection
 from warrener.workflows.sources import find_uses_without_directory
-from warrener.workflows.spec.application import APPLICATION_FIELD
+from warrener.workflows.spec.base import APPLICATION_FIELD
 from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
 from warrener.workflows.spec.schedule import (
     describe_schedule,

@@ -12,7 +12,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.messages.reports import FullLogPage, FullLogRequest
-from warrener.runtime.messaging import request_reply
+from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import LogSource, find_log_source, find_task
 

@@ -21,7 +21,7 @@ from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import UploadDownloadLink
 from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer
 from warrener.messages.run_files import LAYER_PAGE, RunFileRequest, RunFileResponse
-from warrener.runtime.messaging import request_reply
+from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.context import GatewayContext
 
 REPLY_TIMEOUT_S = 10.0

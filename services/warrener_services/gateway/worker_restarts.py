@@ -10,7 +10,7 @@ from warrener.core.ids import new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.messages.restarts import RestartRequest, RestartResponse
-from warrener.runtime.messaging import request_reply
+from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.context import GatewayContext
 
 _TIMEOUT_S = 240.0

@@ -26,11 +26,11 @@ from warrener.db.store import open_store
 from warrener.messages.encryption import get_public_key
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
-from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
 from warrener.scheduling.placement.strategies import get_placement_strategy
+from warrener_services.control_plane.monitoring import monitor_control_service
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.installation_metrics import InstallationMetrics
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
@@ -65,7 +65,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     async with (
         open_store(settings.store_url) as store,
         use_or_open_broker(broker, settings.broker_url, name=name) as connection,
-        monitor_service(settings, "scheduler", name, broker=connection, store=store),
+        monitor_control_service(settings, "scheduler", name, broker=connection, store=store),
         open_span_exporter(name) as spans,
     ):
         public_key = get_public_key(keys.claims.secrets_key())

@@ -15,7 +15,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.waiting import wait_until
 from warrener.messages.heartbeats import DiskReport
 from warrener.runtime import disks
-from warrener.runtime.disks import DiskAlertTracker, measure_disks, report_service_disks
+from warrener.runtime.disks import measure_disks
+from warrener_services.control_plane.disk_alerts import DiskAlertTracker, report_service_disks
 
 GIB = 1024**2
 

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from warrener import api
 from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
+from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.users import MemberKind

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from secrets import token_hex
 from typing import Any, Literal
 
-from warrener import api
+from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.json_utils import Json

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, cast
 
-from warrener import api
 from warrener.api.kinds import Verb, load_model, parse_reference
+from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import LARGE_TIMEOUT_S, TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import InvalidRequestError

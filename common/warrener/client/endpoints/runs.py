@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
-from warrener import api
 from warrener.api.runs import (
     BulkCommandResult,
     ChangedInputs,
@@ -35,6 +34,7 @@ from warrener.api.tasks import (
     TaskDependenciesView,
     TimedTaskList,
 )
+from warrener.client import api_models as api
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.run_files import RunFileApi

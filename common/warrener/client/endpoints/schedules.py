@@ -7,9 +7,9 @@ from datetime import date, datetime
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
-from warrener import api
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
+from warrener.client import api_models as api
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, as_dict, build_path, load_definition

@@ -72,6 +72,7 @@ from warrener.workflows.planning.stored_plan import decode_plan, dump_tasks, enc
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
 from warrener.workflows.planning.unresolved_spec import validate_spec
 from warrener.workflows.spec import workflow as fields
+from warrener.workflows.spec.base import get_size_error
 from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.data_fields import split_map_data
 from warrener.workflows.spec.declared_paths import group_listed_inputs, list_declared_paths
@@ -174,7 +175,7 @@ class WorkflowDefinition:
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         text = dump_json_unicode(dict(definition))
-        if message := fields.get_size_error(text):
+        if message := get_size_error(text):
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)

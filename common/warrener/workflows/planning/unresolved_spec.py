@@ -17,7 +17,6 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
@@ -35,7 +34,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemSelector
-from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, INPUT_SIZE_KEY, JobRenderer
+from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LAUNCH_FIELD, LITERAL_FIELDS, get_spec_path
@@ -43,34 +42,12 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
 
-if TYPE_CHECKING:
-    from warrener.db.rows.tasks import TaskRow
-
+_EMPTY: Mapping[str, Json] = {}
 TaskResults = Mapping[str, Mapping[str, Json]]
 """The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
 _MAP_ONLY_FIELDS = ("for_each", "when", "data")
-_EMPTY: Mapping[str, Json] = {}
 _ENTRY_OVERHEAD_CHARS = 500
 _resolved_specs = TextCache[str](40_000_000)
-
-
-def get_unresolved_spec(row: TaskRow) -> Mapping[str, Json]:
-    """Return the unrendered spec of a task row, with the results of its `awaits` added to the template values.
-
-    The result is empty if the task's spec is already resolved. Its values are shared, and must not be modified.
-
-    Raises:
-        ValueError: If the stored spec is corrupt.
-    """
-    if not row.templated:
-        return _EMPTY
-    fields = row.spec.fields
-    if not fields:
-        raise ValueError(f"the task {row.n} has an invalid spec")
-    values = row.wait_state.template_values
-    if row.wait_state.input_size_bytes is not None:
-        values = {**values, INPUT_SIZE_KEY: row.wait_state.input_size_bytes}
-    return {**fields, "known": fields["known"] | values} if values else fields
 
 
 def has_templates(unresolved_spec: Mapping[str, Json]) -> bool:
@@ -117,14 +94,6 @@ def build_item_spec(
     if upstream_items:
         spec |= {"task_numbers": {**unresolved_spec["task_numbers"], **upstream_items}, "attempt": True}
     return spec
-
-
-def get_approval_fields(row: TaskRow) -> dict[str, Json]:
-    """Return the values that a task asks a person for, which is nothing for most. Its spec may still be unresolved."""
-    if row.kind not in (TaskKind.APPROVE, TaskKind.WAIT):
-        return {}
-    fields: dict[str, Json] = row.spec.body.get("fields", {})
-    return fields
 
 
 @contextmanager

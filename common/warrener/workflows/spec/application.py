@@ -9,10 +9,9 @@ from pydantic import Field
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import ValidationProblem, format_name
 from warrener.files.manifest import LAUNCH_FILES_DIR
-from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.base import APPLICATION_FIELD, SpecModel
 from warrener.workflows.spec.params import ParamSpec
 
-APPLICATION_FIELD = "application"
 _EXAMPLE_VALUES: dict[str | None, Json] = {
     "string": "unknown-text", "integer": 1, "number": 1, "boolean": False, "date": "2000-01-01",
     "file": f"{LAUNCH_FILES_DIR}/file", "url": "https://example.org/file", "list": [],

@@ -12,6 +12,9 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
 from warrener.workflows.templates import TEMPLATE_OPEN
 
+APPLICATION_FIELD = "application"
+MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
+"""The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 _IMAGE_MESSAGES = dict.fromkeys(("image", "containers"), "write container, as in container: debian:12")
 _MISPLACED_FIELD_MESSAGES = {
     "workflow": {
@@ -162,3 +165,13 @@ class TaskKindSpec(SpecModel):
     def to_payload(self) -> dict[str, Json]:
         """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
         return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
+
+
+def get_size_error(text: str) -> str | None:
+    """Return an error message if the YAML or JSON text of a definition is too large, and otherwise None."""
+    size_bytes = len(text.encode(errors="replace"))
+    return (
+        f"has {size_bytes:,} bytes, and the maximum is {MAX_WORKFLOW_BYTES:,}"
+        if size_bytes > MAX_WORKFLOW_BYTES
+        else None
+    )

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, BaseModel, Field, ValidationError, model_validator
 
+from warrener.core.duration_fields import Duration, PositiveDuration
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import SECOND, get_timezone
@@ -35,7 +36,6 @@ from warrener.core.yaml_shorthands import (
 from warrener.files.transfers.base import load_transfer_class
 from warrener.messages.base import NameText
 from warrener.scheduling.dataset_partitions import validate_partition_path, validate_topic_name
-from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -22,6 +22,7 @@ from typing import Annotated, Any, Literal, get_args
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.core.caches import cache_by_text
+from warrener.core.duration_fields import Duration, PositiveDuration
 from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
@@ -38,7 +39,6 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
-from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.cron import (
     EVERY_DAY,
     CronExpression,

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, PlainValidator, field_validator
 
+from warrener.core.duration_fields import Duration, LeaseDuration, PositiveDuration
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
@@ -35,7 +36,7 @@ from warrener.scheduling.limits import (
     parse_rate,
 )
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
+from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import (
     ApprovalPolicy,

@@ -26,6 +26,7 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.duration_fields import PositiveDuration
 from warrener.core.field_types import SecretReference
 from warrener.core.ids import NAME_REGEX
 from warrener.core.json_utils import Json
@@ -47,7 +48,6 @@ from warrener.files.transfers.base import (
     validate_object_url,
 )
 from warrener.messages.base import DigestText
-from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.workflows.spec.base import TaskKindSpec, allow_templates, is_unrendered
 from warrener.workflows.spec.batch_options import (

@@ -17,6 +17,7 @@ from pydantic import (
     model_validator,
 )
 
+from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import SecretReference
 from warrener.core.json_utils import Json, dump_json
@@ -30,7 +31,6 @@ from warrener.core.validation_messages import (
 from warrener.core.yaml_shorthands import OneOrMany, ensure_list
 from warrener.messages.base import NameText
 from warrener.scheduling.dataset_partitions import validate_partition_path
-from warrener.scheduling.retries import PositiveDuration
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.data_fields import (

@@ -91,8 +91,6 @@ _GENERALIZATIONS = (
     (r"(^|/)(\.?)[^/]+", r"\1\2*"),  # */*
 )
 """Ever coarser ways to turn a path into a pattern that matches it. A `*` does not match a leading dot."""
-MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
-"""The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 MAX_TASKS = 100_000
 """The maximum number of tasks in a definition."""
 MAX_READY_QUEUES = 1_000
@@ -103,16 +101,6 @@ Each combination needs its own queue of ready tasks, and schedulers visit every 
 
 
 _WORKFLOW_NAME_RULE = NameSyntaxRule(re.compile(NAME_REGEX), NAME_RULE)
-
-
-def get_size_error(text: str) -> str | None:
-    """Return an error message if the YAML or JSON text of a definition is too large, and otherwise None."""
-    size_bytes = len(text.encode(errors="replace"))
-    return (
-        f"has {size_bytes:,} bytes, and the maximum is {MAX_WORKFLOW_BYTES:,}"
-        if size_bytes > MAX_WORKFLOW_BYTES
-        else None
-    )
 
 
 class RunConcurrencySpec(SpecModel):

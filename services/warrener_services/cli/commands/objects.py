@@ -143,8 +143,7 @@ def apply(
     file is invalid, nothing changes.
     """
     from warrener.core.validation_messages import find_non_json, format_path, format_problems
-    from warrener.workflows.loader import read_source_file
-    from warrener.workflows.yaml_reader import build_locator, parse_yaml
+    from warrener.workflows.yaml_reader import build_locator, parse_yaml, read_source_file
     from warrener_services.cli.input_parsing import read_stdin
 
     name = "stdin" if file == "-" else file

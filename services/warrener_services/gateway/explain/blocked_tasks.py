@@ -32,7 +32,7 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflows.planning.map_items import list_links
-from warrener.workflows.planning.unresolved_spec import get_approval_fields
+from warrener_services.control_plane.task_specs import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
     Explanation,
     format_duration,

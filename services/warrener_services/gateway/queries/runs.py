@@ -57,8 +57,8 @@ from warrener.db.rows.tasks import (
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.alerts import summarize_params
-from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params
+from warrener_services.control_plane.task_specs import get_approval_fields
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 

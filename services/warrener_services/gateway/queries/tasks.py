@@ -28,13 +28,9 @@ from warrener.messages.files import Layer
 from warrener.messages.usage_and_progress import parse_usage
 from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
-from warrener.workflows.planning.unresolved_spec import (
-    apply_memory_growth,
-    get_unresolved_spec,
-    replace_memory,
-    resolve_spec,
-)
+from warrener.workflows.planning.unresolved_spec import apply_memory_growth, replace_memory, resolve_spec
 from warrener.workflows.spec.directory import to_wildcards
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.gateway.queries.logs import get_log_sizes
 from warrener_services.gateway.queries.runs import (
     build_map_views,

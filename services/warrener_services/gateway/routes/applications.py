@@ -31,7 +31,8 @@ from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.messages.base import KeyText, RunIdText
 from warrener.workflows.param_values import format_param_text
-from warrener.workflows.spec.application import APPLICATION_FIELD, ApplicationSpec, LaunchSpec, is_free_text
+from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, is_free_text
+from warrener.workflows.spec.base import APPLICATION_FIELD
 from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
 from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
 from warrener_services.gateway.context import GatewayContext

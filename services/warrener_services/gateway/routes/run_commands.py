@@ -26,8 +26,9 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.param_values import ValueReader
-from warrener.workflows.planning.unresolved_spec import get_approval_fields, list_switch_cases
+from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener.workflows.spec.params import parse_params, resolve_params
+from warrener_services.control_plane.task_specs import get_approval_fields
 from warrener_services.gateway.changed_inputs import describe_changed_inputs
 from warrener_services.gateway.linked_runs import rerun_in_linked_run, skip_in_linked_run, validate_like_run
 from warrener_services.gateway.queries.runs import (

@@ -34,8 +34,8 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
-from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.scheduling_policy import describe_max_priority
+from warrener_services.control_plane.task_specs import get_approval_fields
 from warrener_services.scheduler.handlers.drivers import find_driver, handle_drive
 from warrener_services.scheduler.handlers.turns import interrupt_driver
 from warrener_services.scheduler.lifecycle import admission

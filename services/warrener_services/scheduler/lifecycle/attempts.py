@@ -41,11 +41,11 @@ from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
-    get_unresolved_spec,
     replace_memory,
     resolve_spec_once,
 )
 from warrener.workflows.worker_matching import list_pause_selectors
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.tick.tick import Tick
 
 # ── The spec of an attempt ──────────────────────────────────────────────────────────────────────────────────

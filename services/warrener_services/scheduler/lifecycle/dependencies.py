@@ -35,10 +35,10 @@ from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     evaluate_switch,
     evaluate_when,
-    get_unresolved_spec,
     has_templates,
     resolve_spec,
 )
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import release_throttled_tasks, restore_queue_time
 from warrener_services.scheduler.lifecycle.environments import (

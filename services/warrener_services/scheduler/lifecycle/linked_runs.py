@@ -48,8 +48,8 @@ from warrener.sdk.encoding import is_pickled_output
 from warrener.sdk.state_encryption import hash_variable
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
-from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import get_pickle_scope, get_result_ticket

@@ -63,12 +63,12 @@ from warrener.workflows.planning.unresolved_spec import (
     build_context,
     build_item_spec,
     evaluate_when,
-    get_unresolved_spec,
     may_read_tasks,
     resolve_spec,
 )
 from warrener.workflows.spec.globs import list_glob_variables
 from warrener.workflows.templates.filters import TemplateError
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph

@@ -21,14 +21,11 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name, split_data_path
 from warrener.events.wait_conditions import CallbackCondition, Condition, ExternalJob, dump_conditions
 from warrener.scheduling.wait_state import CacheHit, LastAwaitRecord
-from warrener.workflows.planning.unresolved_spec import (
-    TaskResults,
-    build_context,
-    get_unresolved_spec,
-)
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context
 from warrener.workflows.spec.external_jobs import TOKEN_ARGUMENT
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.events.data_templates import (
     describe_conditions,
     render_announcement,

@@ -25,7 +25,8 @@ from warrener.messages.sensors import (
     SensorResult,
 )
 from warrener.runtime.component_restarts import run_with_restarts
-from warrener.runtime.messaging import build_hint_message, request_reply
+from warrener.runtime.messaging import build_hint_message
+from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.events.conditions.base import SensorRequest

@@ -24,7 +24,6 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec import task_parser as fields
-from warrener.workflows.spec import workflow as workflow_spec
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener.workflows.yaml_reader import parse_yaml
@@ -439,9 +438,9 @@ def test_workflow_size_limit_counts_serialized_bytes(monkeypatch):
     definition = {"workflow": "w", "tasks": {"t": {"argv": ["echo", "щ" * 500]}}}
     size_bytes = len(json.dumps(definition, ensure_ascii=False, separators=(",", ":")).encode())
     assert len(requests.serialize_definition(definition).encode()) == size_bytes
-    monkeypatch.setattr(workflow_spec, "MAX_WORKFLOW_BYTES", size_bytes)
+    monkeypatch.setattr("warrener.workflows.spec.base.MAX_WORKFLOW_BYTES", size_bytes)
     WorkflowDefinition.parse(definition)
-    monkeypatch.setattr(workflow_spec, "MAX_WORKFLOW_BYTES", size_bytes - 1)
+    monkeypatch.setattr("warrener.workflows.spec.base.MAX_WORKFLOW_BYTES", size_bytes - 1)
     assert [*problems(definition)] == [f"the workflow: has {size_bytes:,} bytes, and the maximum is {size_bytes - 1:,}"]
     with pytest.raises(InvalidWorkflowError, match=r"f\.yaml: has 1,200 bytes"):
         parse_yaml("щ" * 600, "f.yaml")

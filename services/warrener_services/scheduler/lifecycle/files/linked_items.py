@@ -16,8 +16,9 @@ from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
 from warrener.workflows.planning.required_results import describe_missing_result, is_writer
-from warrener.workflows.planning.unresolved_spec import evaluate_when, get_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import evaluate_when
 from warrener.workflows.templates.filters import TemplateError
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.tick.tick import Tick
 
 _WRITERS_PER_QUERY = 500

@@ -27,8 +27,9 @@ from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import MissingFiles
-from warrener.workflows.planning.unresolved_spec import get_unresolved_spec, resolve_spec
+from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import build_attempt_spec, load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import add_helper, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import add_waiter, postpone, wait_for_helper

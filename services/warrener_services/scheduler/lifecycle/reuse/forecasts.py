@@ -17,7 +17,8 @@ from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import MAX_QUERIES, Layer, hash_layers
 from warrener.scheduling.joins import JoinMode
-from warrener.workflows.planning.unresolved_spec import evaluate_when, get_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import evaluate_when
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.files.layers import list_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (

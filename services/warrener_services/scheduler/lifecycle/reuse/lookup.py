@@ -23,7 +23,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, hash_layers, parse_task_files
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.scheduling.wait_state import CacheMiss, ExaminedInputs
-from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.files.preparation import provide_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,

@@ -16,7 +16,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import MAX_COPIED_BYTES, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.wait_state import CacheHit, ExaminedInputs
-from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
+from warrener_services.control_plane.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     build_traced_work,

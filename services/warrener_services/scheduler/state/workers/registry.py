@@ -19,9 +19,9 @@ from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.workers import WorkerRow, get_qualified_host
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
-from warrener.runtime.disks import DiskAlertTracker
 from warrener.scheduling.alerts import AlertKind
 from warrener.workflows.worker_matching import get_worker_attributes
+from warrener_services.control_plane.disk_alerts import DiskAlertTracker
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
 from warrener_services.scheduler.state.workers.gossip_tags import GossipTagRegistry
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
