@@ -41,28 +41,29 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
-    ("service", "max_own_modules"),
+    ("service", "max_own_lines"),
     [
-        ("gateway", 396),
-        ("scheduler", 466),
-        ("gossip", 334),
-        ("job_submission", 314),
-        ("env_setup", 196),
-        ("data_staging", 242),
+        ("gateway", 77_000),
+        ("scheduler", 89_000),
+        ("gossip", 38_000),
+        ("job_submission", 61_000),
+        ("env_setup", 32_000),
+        ("data_staging", 43_000),
     ],
 )
-def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:
-    report = "print(gc.isenabled(), *sys.modules)"
+def test_started_service_imports_little_and_collects_garbage(service: str, max_own_lines: int) -> None:
+    own = "(module.__file__ for name, module in sys.modules.items() if name.startswith('warrener'))"
+    report = f"print(gc.isenabled(), sum(len(open(path).readlines()) for path in {own}), *sys.modules)"
     script = (
         "import asyncio, gc, runpy, sys\n"
         f"asyncio.Runner.run = lambda self, main: main.close() or {report}\n"
         f"runpy.run_module('warrener_services.{service}', run_name='__main__')"
     )
-    is_collecting, *loaded = printed_by(script).split()
+    is_collecting, lines, *loaded = printed_by(script).split()
     assert is_collecting == "True"
     assert not SLOW_PACKAGES & {*loaded}
     assert {name.rpartition(".")[2] for name in loaded if ".gateway.routes." in name} <= {"dependencies", "runs"}
-    assert sum(name.startswith("warrener") for name in loaded) <= max_own_modules
+    assert int(lines) <= max_own_lines
 
 
 def test_gc_threshold_is_raised_before_heavy_imports() -> None:
