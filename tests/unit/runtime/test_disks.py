@@ -14,8 +14,8 @@ from tests.support.background import run_in_background
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.waiting import wait_until
 from warrener.messages.heartbeats import DiskReport
-from warrener.runtime import disks
 from warrener.runtime.disks import measure_disks
+from warrener_services.control_plane import disk_alerts
 from warrener_services.control_plane.disk_alerts import DiskAlertTracker, report_service_disks
 
 GIB = 1024**2
@@ -94,8 +94,8 @@ def test_pool_cannot_resolve_the_alert_of_another() -> None:
 
 
 async def test_service_writes_alert_about_its_own_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disks, "_LOW_FRACTION", 2)
-    monkeypatch.setattr(disks, "_LOW_BYTES", 2**70)
+    monkeypatch.setattr(disk_alerts, "_LOW_FRACTION", 2)
+    monkeypatch.setattr(disk_alerts, "_LOW_BYTES", 2**70)
     harness = SchedulerHarness()
     async with run_in_background(report_service_disks(harness.store, tmp_path, "a")):
         await wait_until(lambda: list_alerts(harness))
