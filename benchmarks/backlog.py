@@ -13,12 +13,12 @@ from random import Random
 
 import asyncpg
 
-from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard, new_run_id
-from warrener.core.run_states import RunState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.runs import RunRow
-from warrener.db.tables import tasks, to_microseconds
+from warrener.model.ids import RunId, RunIdempotencyKey, choose_shard, new_run_id
+from warrener.model.run_states import RunState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.tables import tasks, to_microseconds
 
 TASKS_PER_RUN = 100
 _BATCH_SIZE = 1_000

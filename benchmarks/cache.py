@@ -20,10 +20,10 @@ from typing import Any
 from benchmarks.installation import APP, BenchmarkInstallation, start_services
 from tests.chaos.kill_loop.installations import FAST_SETTINGS
 from tests.support.servers.installation import LocalInstallation
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import TaskFlag
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskFlag
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 VICTIMS = {"schedulers": ("scheduler", "scheduler@2"), "workers": ("bench", "bench@2", "job_submission")}
 _KEYS, _BATCH_SIZE, _WORK_S = 5, 64, 2

@@ -12,8 +12,8 @@ from statistics import median
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.submission import start_gateway
 from warrener import AsyncClient
-from warrener.db.base import Transaction
 from warrener.messages.submissions import RunSubmission
+from warrener_services.control_plane.db.base import Transaction
 
 _TASKS_PER_RUN = 100
 

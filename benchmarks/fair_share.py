@@ -17,7 +17,9 @@ _RELOAD_DELAY_S = 1.5
 
 async def owners(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Measure no-op calls under fair shares, with one owner per 100 calls (`--tasks 1000000` has 10,000 owners)."""
-    from warrener.db.rows.configuration import ConfigFileRow  # Imported here because earlier commits lack it.
+    from warrener_services.control_plane.db.rows.configuration import (
+        ConfigFileRow,  # Imported here because earlier commits lack it.
+    )
 
     await run_noop_tasks(installation, _WARM_UP, "warm")
     plain = await _measure_rate(run_noop_tasks(installation, tasks, "plain"))
@@ -50,7 +52,7 @@ async def limited(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 
 
 async def _set_limit(installation: BenchmarkInstallation, maximum: int) -> None:
-    from warrener.db.rows.limits import LimitRow
+    from warrener_services.control_plane.db.rows.limits import LimitRow
 
     await installation.store.transact(
         lambda tx: tx.limits.set(LimitRow("all", maximum, "bench", "", datetime.now(UTC)))

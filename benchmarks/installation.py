@@ -23,13 +23,13 @@ from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.ids import RunId
-from warrener.db.base import Store
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.store import open_store
 from warrener.messages.signing import read_submit_key
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
 from warrener.worker.functions.worker import load_apps
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.store import open_store
 
 SLOTS = 100
 

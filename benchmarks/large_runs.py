@@ -13,15 +13,15 @@ from typing import Any
 
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from tests.support.waiting import wait_until
-from warrener.core.ids import RunId
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.formats.json_utils import dump_json
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.runs.run_admission import build_definition_row, build_run_row
 
 _TIMEOUT_S = 300
 _POLL_INTERVAL_S = 0.3

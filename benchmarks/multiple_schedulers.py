@@ -14,9 +14,9 @@ import asyncpg
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import get_cpu_s
 from tests.support.waiting import wait_until
-from warrener.core.ids import RunId
-from warrener.db.rows.shards import ShardLeaseRow
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
 
 SCHEDULER_COUNT = 4
 TASKS_PER_RUN = 100

@@ -14,13 +14,17 @@ from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
 from tests.support.load.bulk_deploy import deploy_workflows
 from tests.support.waiting import wait_until
-from warrener.core.timezones import MAX_DATETIME
-from warrener.db import tables
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
+from warrener.formats.timezones import MAX_DATETIME
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.schedule import load_schedule, serialize_schedule
+from warrener_services.control_plane.db import tables
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.schedules import (
+    WorkflowDeploymentRow,
+    build_schedule_name,
+    get_schedule_shard,
+)
+from warrener_services.control_plane.runs.run_admission import build_definition_row
 
 _MINUTE = timedelta(minutes=1)
 _DUE_PER_S, _BUSY_S = 850, 20

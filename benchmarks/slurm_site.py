@@ -22,9 +22,9 @@ from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider

@@ -14,8 +14,8 @@ from typing import Literal
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow, wait_for_gateway
 from benchmarks.metrics import get_cpu_s, percentile
 from warrener.client.async_client import AsyncClient
-from warrener.core.ids import RunId
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
 from warrener_services.gateway.__main__ import run as gateway
 
 Submit = Callable[[str], Awaitable[RunId]]

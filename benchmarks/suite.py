@@ -17,8 +17,8 @@ from benchmarks.multiple_schedulers import schedulers
 from benchmarks.schedules import dailies, schedules
 from benchmarks.urgent import urgent
 from benchmarks.waiting_tasks import waiting
-from warrener.core.ids import RunId
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
 
 TASKS_PER_RUN = 100
 """The number of tasks in each run of `throughput`. Each submission message carries one run."""

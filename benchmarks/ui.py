@@ -43,8 +43,8 @@ from tests.support.web_ui import UiServer, build_ui_settings, connect_to_ui_serv
 from warrener.api.links import API_PREFIX
 from warrener.api.runs import RunDetailView
 from warrener.config.settings import Settings
-from warrener.db.base import Store
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 Metrics = Mapping[str, object]
 T = TypeVar("T")

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
-from warrener.core.ids import RunId
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
 
 TASKS_PER_RUN = 100
 URGENT_TASKS = 50

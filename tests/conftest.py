@@ -34,7 +34,7 @@ from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm
 from tests.support.ssh import get_shared_sshd
 from tests.support.statement_cache import share_compiled_statements
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 
 if TYPE_CHECKING:
     from tests.support.sample_data.server import SampleServer

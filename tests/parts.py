@@ -32,7 +32,8 @@ class Part:
 PARTS = {
     "library": Part("The database, upgrades, settings, the client, and whatever no other part has", "."),
     "scheduler": Part(
-        "Scheduling, dispatch, schedules and events", "unit/scheduler unit/scheduling integration/scheduler"
+        "Scheduling, dispatch, schedules and events",
+        "unit/scheduler unit/scheduling unit/control_plane/rules integration/scheduler",
     ),
     "reference": Part("Generated workflows against bash, Snakemake and Python; the simulation", "reference simulation"),
     "broker": Part(
@@ -57,8 +58,8 @@ PARTS = {
     ),
     "files": Part(
         "Staging, transfers, S3, the cache and file pipelines",
-        "unit/files unit/fs unit/cache integration/data_staging integration/scp contract/s3 contract/test_stores.py "
-        "contract/test_transfer.py e2e/files",
+        "unit/files unit/fs unit/control_plane/cache integration/data_staging integration/scp contract/s3 "
+        "contract/test_stores.py contract/test_transfer.py e2e/files",
     ),
     "slurm": Part("The Slurm, pilot and SSH targets", "unit/hpc integration/hpc unit/ssh integration/ssh"),
     "clusters": Part("Whole workflows on Slurm and SSH hosts", "e2e/hpc"),

@@ -160,7 +160,7 @@ def __getattr__(name: str) -> Any:
         from importlib import import_module
 
         if "WARRENER_TASK" not in os.environ:
-            import_module("warrener.sdk.imported_files").watch_imports()
+            import_module("warrener.sdk.caller.imported_files").watch_imports()
         return getattr(import_module(_EXPORT_MODULES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 

@@ -25,10 +25,10 @@ from pathlib import Path
 from warrener.api.installation import BackupsDefinition
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, WarrenerError
-from warrener.db.backup import require_store_unused
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 from warrener_services.cli.backup_archives import BackupArchives
+from warrener_services.control_plane.db.backup import require_store_unused
 
 _BACKUPS = Path("/backups")
 _SITE = Path("/site")

@@ -29,7 +29,7 @@ from warrener.api.installation import PoolHostsDefinition, ServerDefinition
 from warrener.api.users import ProjectSections
 from warrener.broker.permissions import CLIENT_PERMISSIONS, UNRESTRICTED, BrokerUser
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.validation_messages import ValidationProblem, format_problems
+from warrener.formats.validation_messages import ValidationProblem, format_problems
 from warrener.messages.signing import create_keys
 from warrener.workflows.spec.base import validate_model
 from warrener.workflows.yaml_reader import build_locator, parse_yaml

@@ -1,4 +1,4 @@
-"""Generate the layer diagram and the package table in docs/explanation/architecture.md from the import contracts."""
+"""Generate the picture and the table of packages in docs/explanation/architecture.md from the import contracts."""
 
 from __future__ import annotations
 
@@ -6,59 +6,56 @@ import ast
 import re
 import tomllib
 from pathlib import Path
+from typing import Any
 
 from generators.base import replace_section
 
 FILE = "explanation/architecture.md"
 ROOT = Path(__file__).parents[2]
-SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "services/warrener_services"}
-PLUGINS = ROOT / "plugins/warrener_plugins"
+_SIDE_PREFIX = "Side: "
 
 
-def get_layers(container: str) -> list[list[str]]:
-    """Return the modules of each layer according to the import contract, starting with the highest layer."""
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    (layers,) = (
-        contract["layers"]
-        for contract in contracts
-        if contract["type"] == "layers" and contract["containers"] == [container]
-    )
-    return [re.split(r" [|:] ", layer) for layer in layers]
+def _read_contracts() -> list[dict[str, Any]]:
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    return [*settings["tool"]["importlinter"]["contracts"]]
+
+
+def _list_sides() -> dict[str, list[str]]:
+    """Return the packages of each side."""
+    sides = (contract for contract in _read_contracts() if contract["name"].startswith(_SIDE_PREFIX))
+    return {side["name"].removeprefix(_SIDE_PREFIX): side["source_modules"] for side in sides}
+
+
+def _list_library() -> list[str]:
+    """Return the library's top-level modules and packages, starting with the highest layer."""
+    (layers,) = (contract["layers"] for contract in _read_contracts() if contract.get("containers") == ["warrener"])
+    return [name for layer in layers for name in re.split(r" [|:] ", layer) if name != "__main__"]
 
 
 def render_diagram() -> str:
-    """Return one diagram of the plug-ins, the services, the scheduler's layers, and the library's layers."""
-    services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__init__.py").exists())
-    plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py"))
-    compact = '%%{init: {"flowchart": {"rankSpacing": 20, "nodeSpacing": 20, "padding": 6}}}%%'
-    lines = ["```mermaid", compact, "flowchart LR"]
-    lines.append(f'    plugins["plug-ins: {" · ".join(plugins)}"]')
-    lines.append(f'    services["services: {" · ".join(services)}"]')
-    for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
-        lines += [f"    subgraph {name}", "        direction TB"]
-        layers = [layer for layer in get_layers(container) if layer != ["__main__"]]
-        for number, layer in enumerate(layers):
-            lines.append(f'        {name}{number}["{" · ".join(layer)}"]')
-        lines.append(f"        {' --> '.join(f'{name}{number}' for number in range(len(layers)))}")
-        lines.append("    end")
-    imports = {"plugins": ("services", "library"), "services": ("scheduler", "library"), "scheduler": ("library",)}
-    lines.extend(f"    {source} --> {target}" for source, targets in imports.items() for target in targets)
+    """Return the picture of the four sides."""
+    lines = ["```mermaid", "flowchart LR"]
+    for number, (side, packages) in enumerate(_list_sides().items()):
+        names = (name.replace("warrener_services.", "services/").replace("warrener.", "library/") for name in packages)
+        label = "<br/>".join([side.upper(), *names])
+        lines.append(f'    side{number}["{label}"]')
+    lines.append("    side0 -- REST --> side1 -- RabbitMQ --> side2 -- a target --> side3")
     return "\n".join([*lines, "```"])
 
 
 def render_package_table() -> str:
     """Return a table with a row for each top-level module and package of the library, highest layer first."""
-    lines = ["| in `common/warrener/` | what it is |", "|---|---|"]
-    for layer in get_layers("warrener"):
-        for name in layer:
-            path = SOURCES["warrener"] / name
-            is_directory = path.is_dir()
-            source = path / "__init__.py" if is_directory else path.with_suffix(".py")
-            about = (ast.get_docstring(ast.parse(source.read_text())) or "").partition("\n")[0]
-            lines.append(f"| `{name}{'/' if is_directory else '.py'}` | {about} |")
+    sides = {package: side for side, packages in _list_sides().items() for package in packages}
+    lines = ["| in `library/` | side | what it is |", "|---|---|---|"]
+    for name in _list_library():
+        path = ROOT / "common/warrener" / name
+        source = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
+        about = (ast.get_docstring(ast.parse(source.read_text())) or "").partition("\n")[0]
+        side = sides.get(f"warrener.{name}", "shared")
+        lines.append(f"| `{name}{'/' if path.is_dir() else '.py'}` | {side} | {about} |")
     return "\n".join(lines)
 
 
 def render_page(current: str) -> str:
     """Return the page with its generated sections updated."""
-    return replace_section(replace_section(current, "layers", render_diagram()), "packages", render_package_table())
+    return replace_section(replace_section(current, "sides", render_diagram()), "packages", render_package_table())

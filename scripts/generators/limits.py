@@ -20,7 +20,7 @@ SECTIONS = {
     "Workflow files": [
         ("Size of a workflow", f"{_FLOWS}.spec.base:MAX_WORKFLOW_BYTES", "Use `for_each` with a table."),
         ("Size of a file with parameters or a configuration", "warrener.fs.safe_io:MAX_INPUT_BYTES", _USE_FILES),
-        ("Levels of nesting", "warrener.core.validation_messages:MAX_DEPTH", "Flatten the value."),
+        ("Levels of nesting", "warrener.formats.validation_messages:MAX_DEPTH", "Flatten the value."),
         ("Values in a file, with aliases expanded", f"{_FLOWS}.yaml_reader:MAX_NODES", _USE_FILES),
         ("Characters that aliases add", f"{_FLOWS}.yaml_reader:MAX_ALIAS_CHARS", "Use `defaults` or `for_each`."),
         ("Includes", f"{_FLOWS}.loader:_MAX_INCLUDES", "Use `for_each`."),
@@ -53,7 +53,7 @@ SECTIONS = {
     "Tasks and their files": [
         ("Size of a task with its values filled in", f"{_FLOWS}.planning.plan:MAX_SPEC_BYTES", _USE_FILES),
         ("The same for all tasks of a run", f"{_FLOWS}.planning.plan:MAX_PLAN_BYTES", _USE_FILES),
-        ("Size of a task's JSON output", "warrener.core.task_kinds:MAX_OUTPUT_BYTES", _USE_FILES),
+        ("Size of a task's JSON output", "warrener.model.task_kinds:MAX_OUTPUT_BYTES", _USE_FILES),
         ("Size of a job's `files`", f"{_KINDS}:MAX_FILES_BYTES", "Declare them as `inputs`."),
         ("Inputs, or outputs, of a job", f"{_FLOWS}.spec.paths:MAX_DECLARED_FILES", "Use a directory or a pattern."),
         ("Those of them with a `*`", f"{_KINDS}:_MAX_GLOB_PATTERNS", "Group the files in directories."),
@@ -69,13 +69,13 @@ SECTIONS = {
             "warrener.files.transfers.directory_listing:MAX_ENTRIES",
             "Divide them by directory or prefix.",
         ),
-        ("Size of `current_run().state`", "warrener.sdk.call_values:MAX_STATE_BYTES", _USE_FILES),
+        ("Size of `current_run().state`", "warrener.sdk.workflow_function.call_values:MAX_STATE_BYTES", _USE_FILES),
     ],
     "Uploads and requests": [
         ("Size of an upload's list of files", "warrener.api.uploads:MAX_MANIFEST_BYTES", "Pack them in an archive."),
         (
             "Size of an undeclared data file in a Python package",
-            "warrener.sdk.imported_files:MAX_DATA_FILE_BYTES",
+            "warrener.sdk.caller.imported_files:MAX_DATA_FILE_BYTES",
             "Declare it in `inputs`, or ignore it.",
         ),
         ("Files attached to an application", f"{_GATEWAY}.routes.applications:MAX_ATTACHMENTS", "Attach an archive."),
@@ -84,8 +84,8 @@ SECTIONS = {
         ("Concurrent requests to a gateway", f"{_GATEWAY}.middleware.request_limits:MAX_REQUESTS", _RETRY),
         ("Concurrent submissions to a gateway", f"{_GATEWAY}.middleware.request_limits:MAX_SUBMISSIONS", _RETRY),
         ("Open streams of a user", f"{_GATEWAY}.middleware.request_limits:MAX_STREAMS_PER_USER", "Close some."),
-        ("Runs of a backfill", f"{_GATEWAY}.backfills:_MAX_LOGICAL_TIMES", "Divide the period."),
-        ("Tokens of a user", "warrener.core.users:MAX_TOKENS_PER_USER", "Revoke some."),
+        ("Runs of a backfill", f"{_GATEWAY}.workflows.backfills:_MAX_LOGICAL_TIMES", "Divide the period."),
+        ("Tokens of a user", "warrener.model.users:MAX_TOKENS_PER_USER", "Revoke some."),
     ],
 }
 """What each limit applies to, its constant, and what to do beyond it. The constant's name gives its unit."""

@@ -15,7 +15,7 @@ _MODULES = {
     "The whole installation": "warrener_services.scheduler.loop.installation_metrics",
     "Each scheduler": "warrener_services.scheduler.loop.metrics",
     "Each worker": "warrener.worker.metrics",
-    "Each gateway": "warrener_services.gateway.metrics",
+    "Each gateway": "warrener_services.gateway.state.metrics",
     "Each gossip service": "warrener_services.gossip.metrics",
     "Alerts, in each gossip service": "warrener_services.alerts.metrics",
     "Each autoscaler": "warrener_plugins.autoscaler.metrics",

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 
-from warrener.db.migrations import get_newest_revision, list_scripts
+from warrener_services.control_plane.db.migrations import get_newest_revision, list_scripts
 
-FILE = f"../common/warrener/db/migrations/sqlite/schema_{get_newest_revision():04}.sql"
+FILE = f"../services/warrener_services/control_plane/db/migrations/sqlite/schema_{get_newest_revision():04}.sql"
 
 
 def render_page(_current: str) -> str:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from generators.base import replace_section
-from warrener.core.run_states import RUN_TRANSITIONS, RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TRANSITIONS, TaskState
+from warrener.model.run_states import RUN_TRANSITIONS, RunState
+from warrener.model.task_states import FINAL_TASK_STATES, TRANSITIONS, TaskState
 
 FILE = "reference/states.md"
 

@@ -14,11 +14,11 @@ from scripts.orchestrator.waiting import wait_until
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import REPORTS_EXCHANGE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError
-from warrener.core.ids import RunId, new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
 from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmissionResult, SubmitMessage, SubmitReply
+from warrener.model.ids import RunId, new_token
 
 REPLY_TIMEOUT_S = 5.0
 """How long to wait for a reply before sending the same requests again, which is safe because they are idempotent.

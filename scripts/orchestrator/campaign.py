@@ -11,7 +11,7 @@ from scripts.orchestrator.clients import AmqpLoadClient
 from scripts.orchestrator.generator import LoadRequest
 from scripts.orchestrator.history.log import HistoryLog
 from scripts.orchestrator.traffic import TrafficDriver
-from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.model.run_states import FINAL_RUN_STATES
 
 POLL_INTERVAL_S = 3.0
 """How often to poll the state of runs whose events have not arrived. A lost event does not mean a lost run."""

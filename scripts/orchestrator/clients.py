@@ -15,9 +15,9 @@ from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError, ConflictError, GatewayUnavailableError, OverloadedError
-from warrener.core.ids import RunId
 from warrener.messages.signing import read_submit_key
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
 
 _RETRY_DELAY_S = 0.1
 

@@ -25,8 +25,8 @@ from warrener.broker.base import Broker, Message
 from warrener.broker.topology import INGEST_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, GatewayUnavailableError
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.timezones import format_timestamp
+from warrener.formats.timezones import format_timestamp
+from warrener.model.run_states import FINAL_RUN_STATES
 
 _MAX_OCCURRENCES = 500
 _QUIET_S = 1.0

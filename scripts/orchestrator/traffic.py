@@ -11,7 +11,7 @@ from random import Random
 from scripts.orchestrator.clients import LoadClient
 from scripts.orchestrator.generator import LoadRequest
 from scripts.orchestrator.history.log import HistoryLog, now_s
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 
 _DRAIN_TIMEOUT_S = 60.0
 

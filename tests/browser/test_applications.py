@@ -11,7 +11,7 @@ from tests.support.browser import log_in
 from tests.support.users import create_user
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 WORKFLOW = """
 workflow: count

@@ -14,7 +14,7 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.users import create_user
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 PAGE = "/runs?state=failed"
 

@@ -18,7 +18,7 @@ from tests.support.page_scenarios import list_texts, wait_for_run
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, write_report
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 PLOT = '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>'
 SITE = {

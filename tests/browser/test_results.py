@@ -14,7 +14,7 @@ from tests.support.page_scenarios import get_link, get_text, list_texts, wait_fo
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, write_report
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 SWEEP = """\
 import logging

@@ -8,7 +8,7 @@ from tests.support.browser import find_axe_violations, find_horizontal_overflow,
 from tests.support.users import bearer, create_user
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 GROUP = '/lab/<x-hostile a="{name}">?#'
 

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
-from warrener.db.change_writer import format_number_array, format_text_array
+from warrener_services.control_plane.db.change_writer import format_number_array, format_text_array
 
 pytestmark = pytest.mark.postgresql
 _STORABLE_TEXT = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))

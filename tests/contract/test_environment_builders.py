@@ -12,9 +12,9 @@ from tests.contract.suites.environment_builders import EnvironmentBuilderTestCas
 from tests.support.plugins import register_plugin
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.environments.base import (
     EnvironmentBuilder,
     EnvironmentBuildPlan,

@@ -23,10 +23,10 @@ from tests.support.web_server import FakeResponse, WebServer
 from tests.support.worker_harness import FakeScheduler
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import InstanceId
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import (
     AssignedAttempt,

@@ -13,9 +13,9 @@ from tests.contract.suites.placement import (
     itemize_cost_ms,
 )
 from tests.support.sampling import sample
+from warrener.model.resources import ResourceVector
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
-from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
 from warrener_plugins.mincost import strategy
 from warrener_plugins.mincost.strategy import MinCostPlacementStrategy, improve_placement

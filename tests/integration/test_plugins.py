@@ -13,8 +13,8 @@ from tests.support.plugins import register_plugin
 from warrener import plugins
 from warrener.core.errors import InvalidWorkflowError
 from warrener.scheduling.placement.strategies import get_placement_strategy
-from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, load_active_targets
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.configuration.active_targets import NO_ACTIVE_TARGETS, load_active_targets
 from warrener_services.scheduler.__main__ import choose_placement_strategy
 
 TARGETS_FILE = {"targets": {"cloud": {"type": "missing", "config": {"namespace": "jobs"}}}}

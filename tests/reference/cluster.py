@@ -18,16 +18,16 @@ from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.api.links import API_PREFIX
 from warrener.broker.base import BrokerDelivery
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.files import InputDigests, InputQuery
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.storage.site_files import SiteFileClient
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.events.processor import EventProcessor

@@ -16,16 +16,16 @@ from typing import Any
 from tests.reference.cluster import Cluster
 from tests.support.scheduler_harness import FakeWorker, call, submit_run
 from warrener.core.errors import FailureCause, InvalidRequestError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.events.journal import open_journal, publish_event
+from warrener.formats.json_utils import dump_json
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.journal import open_journal, publish_event
 
 _MAX_STEPS = 400
 _APPROVE = {"timeout": "4s", "default": "approve"}

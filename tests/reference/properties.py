@@ -18,7 +18,7 @@ from typing import Any
 from tests.reference.generator import LIMITS
 from tests.reference.interpreter import SUCCEEDED, Interpreter
 from tests.reference.programs import ExternalState
-from warrener.db.base import Transaction
+from warrener_services.control_plane.db.base import Transaction
 
 ACTIVE = ("running", "cancelling")
 FINAL = ("succeeded", "failed", "cancelled")

@@ -17,17 +17,17 @@ from tests.reference.programs import get_program_args, run_program
 from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError
 from tests.support.scheduler_harness import START, FakeWorker
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.events import StateChangeEvent
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import AttemptRef
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.targets.attempt_creation import CHECKPOINT_ENV_VAR
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.job_builder import build_job
+from warrener_services.job_submission.building.job_builder import build_job
 
 _SCHEDULE_EVERY_S = 10
 _MAX_IDLE_S = 120

@@ -25,11 +25,11 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, start_ui_server
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.users import USER_HEADER
-from warrener.db.store import open_store
 from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.model.users import USER_HEADER
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gossip.__main__ import run as run_gossip
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]

@@ -11,19 +11,19 @@ from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.core.timezones import MIN_DATETIME
-from warrener.db.rows.runs import RunFilter
+from warrener.formats.json_utils import dump_json
+from warrener.formats.timezones import MIN_DATETIME
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row
+from warrener_services.control_plane.db.rows.runs import RunFilter
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, build_run_row
 from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy, parse_submission
 from warrener_services.scheduler.handlers import database_polling

@@ -24,15 +24,15 @@ from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway
 from tests.support.servers.process import find_free_port
 from warrener.api.login import is_page_path
 from warrener.client.async_client import AsyncClient
-from warrener.db.store import open_store
-from warrener.db.tables import runs
 from warrener.files import workspace
 from warrener.files.manifest import Entry, Manifest
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import Layer
-from warrener_services.gateway import run_reader
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db.tables import runs
 from warrener_services.gateway.app import _build_app, _load_plugin_routers
 from warrener_services.gateway.routes.runs import ListRunsRequest
+from warrener_services.gateway.storage import run_reader
 from warrener_services.gateway.web.app import get_web_app
 from warrener_services.gateway.web.login import PUBLIC_STATIC_FILES
 from warrener_services.gateway.web.static_files import load_static_files

@@ -16,7 +16,7 @@ from warrener.targets.base import ContainerMount
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
-from warrener_services.job_submission.confinement import check_image, list_root_mounts
+from warrener_services.job_submission.building.confinement import check_image, list_root_mounts
 
 JOB = {"argv": ["true"], "environment": {"manager": "container"}}
 IMAGE = f"sha256:{'0' * 64}"

@@ -9,11 +9,11 @@ import pytest
 from tests.support.error_guard import guard_errors
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import RunId
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.tables import parse_headers, runs, tasks
+from warrener.model.ids import RunId
+from warrener.model.run_states import FINAL_RUN_STATES
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES
+from warrener_services.control_plane.db.tables import parse_headers, runs, tasks
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
 BAD_VALUES = ("'[1]?'", "'[1]'", "printf('%.300c', '?')", "-7", "9223372036854775807", "NULL")

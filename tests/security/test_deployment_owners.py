@@ -9,12 +9,12 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
-from warrener.core.json_utils import dump_json
-from warrener.core.users import MemberKind
-from warrener.db.base import Transaction
-from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.users import ProjectMemberRow, UserRow
+from warrener.formats.json_utils import dump_json
+from warrener.model.users import MemberKind
 from warrener.workflows.spec.triggers import parse_sources
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow, UserRow
 from warrener_services.gateway.events.consumers import apply_sources
 
 WORKFLOW = {"workflow": "w", "params": {"text": ""}, "tasks": {"a": call()}}

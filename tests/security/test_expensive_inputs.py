@@ -13,8 +13,8 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError, TaskFailedError
-from warrener.events.journal import EventJournal
 from warrener.files.transfers.http import RestrictedHttpClient
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.events import ingestion
 
 

@@ -13,9 +13,9 @@ from sqlalchemy import event
 
 from tests.support.cluster_harness import sleep_job
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import MessageBody
 from warrener.messages.reports import LogBatch, LogChunk
+from warrener.model.task_kinds import TaskKind
 
 IDENTIFIERS = {"kind", "worker", "run", "n", "attempt", "token", "instance_id", "seq", "task_kind", "apps", "site"}
 OUTPUTS = [

@@ -16,16 +16,16 @@ from tests.support.complexity import is_superlinear
 from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import InvalidMessageError
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.messages.base import MAX_HELD_ATTEMPTS, decode
 from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate, SchedulerDemand
 from warrener.messages.heartbeats import DeletedQueueNotice, HeartbeatAttempt
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.fleet.quarantine import HostQuarantine
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
-from warrener_services.gateway.cluster_status import ScalingGroupRegistry
+from warrener_services.control_plane.rules.quarantine import HostQuarantine
+from warrener_services.gateway.state.cluster_status import ScalingGroupRegistry
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 

@@ -51,7 +51,7 @@ from tests.support.two_projects import (
     start_two_projects,
 )
 from tests.support.users import bearer, create_user
-from warrener.core.users import PROJECT_HEADER, Role
+from warrener.model.users import PROJECT_HEADER, Role
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.permissions import PUBLIC, ROUTE_PERMISSIONS, Permission, RoleScope
 
@@ -505,7 +505,7 @@ async def test_pages_of_runs_are_complete_and_have_no_foreign_cursor(
     everything = (await site.call("admin", f"GET /runs?limit=1000{query}", project=""))["runs"]
     expected = [run["id"] for run in everything if run["id"] in site.run_ids[OTHER_PROJECT]]
     site.tokens["two"] = bearer(await create_user(site.store, "two", {OTHER_PROJECT: "viewer", "empty": "viewer"}))
-    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 2)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.runs.MAX_SEARCHED_RUNS", 2)
     found, before = [], ""
     while True:
         page = await site.call("two", f"GET /runs?limit=3{query}{before}", project="")

@@ -25,17 +25,17 @@ from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.clock import SystemClock
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import QueueFullError
-from warrener.core.ids import RunId, get_run_shard
-from warrener.core.pools import qualify_worker
-from warrener.core.task_kinds import TaskKind
-from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import encode
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome, FullLogPage, FullLogRequest
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId, get_run_shard
+from warrener.model.pools import qualify_worker
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
+from warrener_services.control_plane.db.rows.pools import PoolDirectory, PoolRow
 from warrener_services.control_plane.worker_requests import request_reply
 
 # The attacker's name is a prefix of the victim's.

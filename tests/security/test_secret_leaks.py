@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidRequestError
-from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.packaging.uploads import read_directory
 from warrener_plugins.provenance.collector import SecretNameRedactor
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
 from warrener_services.gateway.kinds.dead_letters import build_dead_letter_detail
 
 

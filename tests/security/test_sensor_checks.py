@@ -14,10 +14,10 @@ from warrener.broker.topology import (
     get_inbox_queue,
     get_upstream_exchange,
 )
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.db.rows.pools import PoolDirectory
 from warrener.messages.base import decode, encode
 from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorCheckResponse, SensorResult
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 

@@ -19,8 +19,8 @@ from sqlalchemy import func, select
 from tests.support.browser_sessions import NAVIGATION, read_csrf_token
 from tests.support.databases import NOW, POSTGRESQL, SHARDS, open_database
 from warrener.core.errors import OverloadedError
-from warrener.db.base import Store
-from warrener.db.tables import login_codes, sessions
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.tables import login_codes, sessions
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.context import GatewayContext

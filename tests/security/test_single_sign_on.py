@@ -29,9 +29,9 @@ from tests.support.users import bearer, create_user
 from warrener.api.login import compute_login_challenge
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.db.base import Store
-from warrener.db.rows.users import ProjectMemberRow
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator

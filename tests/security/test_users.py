@@ -39,12 +39,11 @@ from warrener.core.errors import (
     NotFoundError,
     StoreUnavailableError,
 )
-from warrener.core.users import MemberKind, hash_token, is_user_name
-from warrener.db.base import Store, Transaction
-from warrener.db.store import open_store
 from warrener.fs.threads import await_uninterruptibly
+from warrener.model.users import MemberKind, hash_token, is_user_name
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
-from warrener_services.gateway import submission_admission
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
@@ -54,6 +53,7 @@ from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddre
 from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.sessions import SessionManager
+from warrener_services.gateway.runs import submission_admission
 
 ON_BOTH_DATABASES = pytest.mark.parametrize("gateway", ["sqlite", POSTGRESQL], indirect=True)
 REVOCATION_DELAY = timedelta(seconds=5 - users.CHECK_INTERVAL_S - users.WATCH_TIMEOUT_S)

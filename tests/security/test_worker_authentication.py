@@ -25,12 +25,12 @@ from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import ConflictError, FailureCause
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import QueueRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, FullLogPage, FullLogRequest, LogBatch, LogChunk
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.pools import PoolDirectory, PoolRow
 from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.kinds.dead_letters import build_replay_message
 from warrener_services.scheduler.handlers.message_decoding import build_dead_letter

@@ -15,11 +15,11 @@ from random import Random
 from typing import Any
 
 from warrener.broker.base import Message
-from warrener.core.ids import new_token
 from warrener.messages.dispatches import DispatchBatch, SchedulerReplyToWorker
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import SubmitMessage
+from warrener.model.ids import new_token
 
 MALFORMED_BODIES = (
     b"",

@@ -22,7 +22,7 @@ from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration, Queu
 from warrener.broker.memory import DEFAULT_USER, MemoryBroker, MemoryBrokerServer, MemorySubscription, deliver
 from warrener.broker.validation import build_unroutable_error, check_publishable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
-from warrener.core.pools import format_pool_user
+from warrener.model.pools import format_pool_user
 
 NO_PROCESS_CONTEXT = Context()
 """The context for timers that belong to no simulated process."""

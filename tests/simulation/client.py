@@ -27,23 +27,23 @@ from warrener.core.errors import (
     StoreUnavailableError,
     UnavailableError,
 )
-from warrener.core.ids import RunId, RunIdempotencyKey, new_token
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.suspensions import SuspensionRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
+from warrener.model.ids import RunId, RunIdempotencyKey, new_token
+from warrener.model.run_states import FINAL_RUN_STATES
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.linked_runs import rerun_in_linked_run, skip_in_linked_run
 from warrener_services.gateway.queries.runs import find_latest_run
+from warrener_services.gateway.runs.linked_runs import rerun_in_linked_run, skip_in_linked_run
 
 OWNER = "tester"
 _REPLIES = QueueDeclaration("replies.client", exclusive=True)

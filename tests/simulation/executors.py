@@ -20,13 +20,13 @@ from tests.support.random_workflows import make_item_page
 from tests.support.scheduler_harness import NO_FILES, answer_file_request
 from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.pools import DEFAULT_POOL, get_worker_pool
-from warrener.core.task_kinds import TaskKind
 from warrener.files.base import MissingContentError
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD
+from warrener.model.ids import AttemptRef, TaskRef
+from warrener.model.pools import DEFAULT_POOL, get_worker_pool
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.persistence.spool import SpooledReport
 

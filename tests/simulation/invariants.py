@@ -19,9 +19,9 @@ from tests.simulation.snapshots import RUNS_QUERY, TASKS_QUERY, RunSnapshot, Tas
 from tests.simulation.store import LIMITS, SimDatabase
 from tests.simulation.trace import Trace
 from tests.support import reference_joins
-from warrener.core.ids import AttemptRef, RunId
-from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES
-from warrener.core.task_states import (
+from warrener.model.ids import AttemptRef, RunId
+from warrener.model.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES
+from warrener.model.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     TRANSITIONS,

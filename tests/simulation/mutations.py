@@ -10,15 +10,15 @@ from typing import Any
 from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
-from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
-from warrener.scheduling.run_throttle import RunThrottle
+from warrener.model.task_states import LEASED_STATES, TaskState, TaskTransition
 from warrener.worker import results
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.models import GrantedClaim
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.workflows.spec import task_parser
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.rules.run_throttle import RunThrottle
 from warrener_services.gateway.events import deferred_task_callbacks
 from warrener_services.scheduler import config, engine
 from warrener_services.scheduler.dispatch import dispatcher
@@ -134,7 +134,7 @@ def _succeed_on_lease_expiry() -> Sequence[Patch]:
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
     """Allow a scheduler to write to shards that another scheduler acquired while it was blocked."""
-    from warrener.db.queries.shards import ShardLeaseQueries
+    from warrener_services.control_plane.db.queries.shards import ShardLeaseQueries
 
     return [(ShardLeaseQueries, "fence", lambda self, epochs: None)]
 

@@ -7,13 +7,13 @@ from random import Random
 
 from tests.simulation.loop import START_S
 from tests.simulation.store import START_TIME, SimDatabase
-from warrener.core.timezones import format_timestamp
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
-from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
+from warrener.formats.timezones import format_timestamp
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.schedule import serialize_schedule
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, ScheduleChanges
+from warrener_services.control_plane.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
+from warrener_services.control_plane.runs.run_admission import build_definition_row
 
 _START = START_TIME + timedelta(seconds=START_S - 1)  # This is a multiple of the schedule's interval.
 _NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5

@@ -13,8 +13,8 @@ from typing import Any
 
 from tests.simulation.executors import CONTINUE_EXIT
 from tests.simulation.snapshots import RunSnapshot, TaskSnapshot
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.messages.dispatches import Dispatch
+from warrener.model.task_states import IN_FLIGHT_STATES, TaskState
 
 _AUDIT_QUERY = "SELECT rowid, run, action, detail FROM audit_entries WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
 _ATTEMPTS = "SELECT cause, exit_code FROM attempts WHERE run = ? AND n = ? AND attempt < ?"

@@ -42,20 +42,20 @@ from warrener.broker.memory import DEFAULT_USER
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import BrokerUnavailableError
-from warrener.core.ids import DEFAULT_PROJECT, WorkerName, new_instance_id, new_token
-from warrener.core.pools import DEFAULT_POOL, format_pool_user, get_worker_pool, qualify_worker
-from warrener.core.task_kinds import TaskKind
-from warrener.db.rows.pools import PoolRow
-from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
-from warrener.db.store import SqlStore
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.signing import ClaimTokenKey, DispatchSigner, SchedulerKeys, SubmissionSigningKey
+from warrener.model.ids import DEFAULT_PROJECT, WorkerName, new_instance_id, new_token
+from warrener.model.pools import DEFAULT_POOL, format_pool_user, get_worker_pool, qualify_worker
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
+from warrener_services.control_plane.db.rows.pools import PoolRow
+from warrener_services.control_plane.db.rows.run_commands import CANCEL_ALL_DETAIL
+from warrener_services.control_plane.db.store import SqlStore
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.lifecycle import expansion

@@ -6,8 +6,8 @@ import json
 from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import TaskState
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_states import TaskState
 
 
 class RunSnapshot(NamedTuple):

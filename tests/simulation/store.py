@@ -16,10 +16,10 @@ from tests.simulation.trace import Trace
 from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import migrated_engine
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import InstallationInfo, Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.driver import PendingDatabaseWrite
-from warrener.db.store import SqlStore
+from warrener_services.control_plane.db.base import InstallationInfo, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.driver import PendingDatabaseWrite
+from warrener_services.control_plane.db.store import SqlStore
 
 T = TypeVar("T")
 

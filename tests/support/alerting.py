@@ -19,14 +19,14 @@ from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
-from warrener.db.store import SqlStore
-from warrener.scheduling.alerts import Alert
+from warrener.model.alerts import Alert
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.processor import AlertProcessor
 from warrener_services.alerts.routing import load_alert_router
 from warrener_services.alerts.smtp import NotificationSendResult, SendStatus
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
+from warrener_services.control_plane.db.store import SqlStore
 
 SETTINGS = Settings(mail_to=("ada@example.org",), alert_window=timedelta(minutes=5))
 

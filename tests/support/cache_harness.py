@@ -14,7 +14,6 @@ from tests.support.scheduler_harness import make_job_worker
 from warrener.api.tasks import TaskView
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import AttemptRef, InstanceId, RunId
 from warrener.files.base import MissingContentError
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
@@ -24,14 +23,15 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import AttemptRef, InstanceId, RunId
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import KnownInputsError
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.local_host import LocalJobHost
-from warrener_services.job_submission.url_inputs import UrlInputFetcher
+from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.url_inputs import UrlInputFetcher
 
 
 class CacheHarness(EventsHarness):

@@ -13,24 +13,24 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.api.tasks import TaskExplanationView
 from warrener.broker.base import Message
 from warrener.core.errors import FailureCause, FencedError
-from warrener.core.ids import RunId, get_run_shard
-from warrener.core.json_utils import dump_json
-from warrener.core.pools import get_worker_pool, split_name
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.limits import LimitRow
-from warrener.db.rows.pools import PoolRow
-from warrener.db.rows.run_commands import NewRunCommand
+from warrener.formats.json_utils import dump_json
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
+from warrener.model.ids import RunId, get_run_shard
+from warrener.model.pools import get_worker_pool, split_name
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.limits import StartRateLimit
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow
+from warrener_services.control_plane.db.rows.limits import LimitRow
+from warrener_services.control_plane.db.rows.pools import PoolRow
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 from warrener_services.gateway.routes.tasks import explain_task
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 

@@ -17,7 +17,7 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until_sync
 from warrener.client.remote.installation import INSTALLATIONS_DIR, get_installation_name
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 
 CLUSTER = "slurm+ssh://HPC"
 

@@ -11,7 +11,7 @@ import httpx
 from bs4 import BeautifulSoup
 from fastapi.routing import iter_route_contexts
 
-from warrener.core.ids import is_run_id
+from warrener.model.ids import is_run_id
 from warrener_services.gateway.web.app import get_web_app
 
 _ADDRESS_ATTRIBUTES = ("href", "src", "action", "formaction", "data-redirect")

@@ -16,18 +16,18 @@ from tests.simulation.store import SimDatabase, SimStore
 from tests.simulation.trace import Trace
 from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import memory_engine
-from warrener.core.ids import RunId, new_run_id
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, TaskChanges
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.store import SqlStore, open_store
+from warrener.model.ids import RunId, new_run_id
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, TaskChanges
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.store import SqlStore, open_store
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC
 
 StoreFactory = Callable[[], Store]
 """Opens a new store on the same database each time it is called."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from warrener.sdk.caller_state import Baseline, Caller
+from warrener.sdk.caller.state import Baseline, Caller
 
 
 class StubHost:

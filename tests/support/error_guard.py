@@ -8,9 +8,9 @@ from typing import Any, cast
 
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.core.errors import FencedError, UnavailableError
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertFilter
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.alerts import AlertFilter
 from warrener_services.scheduler.loop.error_guard import ErrorGuard
 
 

@@ -17,16 +17,16 @@ from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client, _CombinedClientApi
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import RunId, get_run_shard
-from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.runs import RunRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId, get_run_shard
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger

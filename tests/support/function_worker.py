@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.worker_harness import FakeScheduler
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker, load_apps
 

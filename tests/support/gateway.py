@@ -15,10 +15,10 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.runs import RunRow
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.__main__ import run
 
 WORKFLOW = {

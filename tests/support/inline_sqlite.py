@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from sqlalchemy import Connection, Engine
 
-from warrener.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
-from warrener.db.sqlite import _apply_after, _run_in_transaction
+from warrener_services.control_plane.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
+from warrener_services.control_plane.db.sqlite import _apply_after, _run_in_transaction
 
 
 class InlineSqliteDriver:

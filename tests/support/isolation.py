@@ -17,8 +17,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.servers.reaper import HOME_VARIABLE, register_home
-from warrener.client.state_directory import find_project_state, get_default_state_dir
 from warrener.config.config_file import CONFIG_FILE, SERVER_CONFIG_FILE, list_search_directories
+from warrener.config.state_directory import find_project_state, get_default_state_dir
 
 _CHECKOUT = Path(__file__).parents[2]
 _KEPT_VARIABLES = ("WARRENER_LOAD_THROTTLE",)

@@ -12,22 +12,22 @@ from tests.support.attempts import get_command_pid
 from tests.support.waiting import wait_until
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.files.workspace import get_job_dir
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import AttemptRef, InstanceId, WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.base import Target
 from warrener.targets.environments.images import get_engine_marker
 from warrener.targets.environments.lifecycle import get_project_marker
 from warrener.targets.local import LocalTarget
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.local_host import LocalJobHost
-from warrener_services.job_submission.url_inputs import UrlInputFetcher
+from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.url_inputs import UrlInputFetcher
 
 
 class JobExecutorHarness:

@@ -15,7 +15,7 @@ from tests.support.servers.kubernetes import CLUSTER_VARIABLE, TOOLS, Kubernetes
 from tests.support.servers.process import ManagedProcess, find_free_port
 from tests.support.waiting import wait_until_sync
 from warrener.config.settings import Settings
-from warrener.core.ids import WorkerName
+from warrener.model.ids import WorkerName
 from warrener_plugins.kubernetes.provider import KubernetesTargetProvider
 
 if TYPE_CHECKING:  # `scripts/chaos` imports this module even without the extra.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.core.task_states import TaskState
+from warrener.model.task_states import TaskState
 
 _UNSUCCESSFUL = ("failed", "expired", "cancelled", "upstream_failed")
 

@@ -6,16 +6,16 @@ from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, submit_run
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.formats.json_utils import dump_json
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.ids import RunId
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 
 
 class RunDriver:

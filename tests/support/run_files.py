@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.manifest import Manifest, overlay
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import TaskFiles
+from warrener.model.ids import DEFAULT_PROJECT
 
 
 def read_outputs(site: SiteLayout, *files: TaskFiles | None, project: str = DEFAULT_PROJECT) -> dict[str, str]:

@@ -10,12 +10,12 @@ from random import Random
 from typing import Any
 
 from tests.support.databases import NOW, make_run_row, make_task_row
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.tasks import EndedAttemptRow
-from warrener.scheduling.task_groups import GroupableTask
+from warrener.model.run_states import RunState
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.tasks import EndedAttemptRow
+from warrener_services.control_plane.rules.task_groups import GroupableTask
 
 Shape = Mapping[str, Sequence[str]]
 """The names of each task's dependencies, by the task's name."""

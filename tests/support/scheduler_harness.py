@@ -29,19 +29,7 @@ from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.topology import INBOX_EXCHANGE, get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
-from warrener.core.json_utils import dump_json
-from warrener.core.pools import get_worker_pool, qualify_name
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskFlag, TaskState
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.map_tasks import MapItemCounts
-from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import configure_connections
-from warrener.db.store import SqlStore
+from warrener.formats.json_utils import dump_json
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.control import MembershipUpdate, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.dispatches import (
@@ -66,12 +54,24 @@ from warrener.messages.signing import (
     SubmissionSigningKey,
 )
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
-from warrener.scheduling.alerts import Alert
+from warrener.model.alerts import Alert
+from warrener.model.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
+from warrener.model.pools import get_worker_pool, qualify_name
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
-from warrener_services.gateway.cluster_status import SchedulerDemandRegistry
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.map_tasks import MapItemCounts
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.sqlite import configure_connections
+from warrener_services.control_plane.db.store import SqlStore
+from warrener_services.control_plane.runs.run_admission import build_definition_row, build_run_row
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_commands as command_routes
+from warrener_services.gateway.state.cluster_status import SchedulerDemandRegistry
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine

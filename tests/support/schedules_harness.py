@@ -9,9 +9,9 @@ from typing import Any
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
 from warrener.api.admin import PauseRequest
 from warrener.api.schedules import BackfillRequest, BackfillResponse, DeployRequest, DeployResponse
-from warrener.core.ids import RunId
-from warrener.core.timezones import MAX_DATETIME
-from warrener.db.rows.schedules import ScheduleOccurrenceRow
+from warrener.formats.timezones import MAX_DATETIME
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.schedules import ScheduleOccurrenceRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.runs import pause_schedule, resume_schedule

@@ -42,7 +42,7 @@ from tests.support.servers.process import ServerError, install_cleanup_signal_ha
 from tests.support.users import create_user
 from tests.support.web_ui import connect_to_ui_server, start_ui_server
 from warrener.client.async_client import AsyncClient
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 _DEFAULT_DIRECTORY = Path(__file__).parents[2] / ".warrener"
 _RUN_NAME = re.compile(r"\{([\w-]+)\}")

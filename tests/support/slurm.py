@@ -10,7 +10,7 @@ from functools import cache, partial
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget

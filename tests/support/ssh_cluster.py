@@ -14,11 +14,11 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import make_ssh_settings
 from warrener.config.settings import Settings
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import Layer
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import Layer, TaskFiles
+from warrener.model.ids import DEFAULT_PROJECT
 
 UPSTREAM_TASK = 1_000
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy
 
-from warrener.db import postgresql
+from warrener_services.control_plane.db import postgresql
 
 
 class _StatementCache:

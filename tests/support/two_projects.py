@@ -23,17 +23,17 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, post_login_code, start_ui_server
 from warrener.api.login import LoginUrlView
-from warrener.core.pools import qualify_worker
-from warrener.core.users import PROJECT_HEADER, USER_HEADER
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import BrokerMessageChanges, ChangeSet, WorkerFailureChanges
-from warrener.db.rows.alerts import AlertFilter, EmailAddressRow
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.db.store import open_store
-from warrener.db.tables import run_outcomes
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.pools import qualify_worker
+from warrener.model.users import PROJECT_HEADER, USER_HEADER
 from warrener.packaging.uploads import Upload
-from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.fleet.quarantine import HostQuarantine
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import BrokerMessageChanges, ChangeSet, WorkerFailureChanges
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, EmailAddressRow
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db.tables import run_outcomes
+from warrener_services.control_plane.rules.quarantine import HostQuarantine
 from warrener_services.gateway.web.static_files import get_static_version
 
 PROJECT, MARKER = "lab", "plugh"

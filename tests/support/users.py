@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from warrener.core.users import MemberKind
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
+from warrener.model.users import MemberKind
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
 
 
 async def create_user(

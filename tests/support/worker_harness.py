@@ -19,8 +19,6 @@ from tests.support.spool import MemorySpool
 from warrener.broker import topology
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.memory import MemoryBroker, MemoryQueue
-from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import (
@@ -36,6 +34,8 @@ from warrener.messages.dispatches import (
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, QueueRequest, QueuesDeclared
 from warrener.messages.reports import AttemptOutcome, AttemptReport, ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER, ClaimTokenKey, DispatchSigner
+from warrener.model.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.messaging import build_inbox_message
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies

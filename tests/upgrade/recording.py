@@ -32,7 +32,7 @@ from tests.support.terminal import Terminal, wait_until_ready
 from tests.support.waiting import wait_until_sync
 from warrener import Client
 from warrener.core.system.host import get_host_name
-from warrener.db import migrations
+from warrener_services.control_plane.db import migrations
 
 RELEASES = Path(__file__).with_name("releases")
 # `warrener up` ignores WARRENER_STORE, but it is the cheapest way to run all services on PostgreSQL.

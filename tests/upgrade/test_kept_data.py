@@ -17,7 +17,7 @@ from tests.support.gateway import make_settings, run_gateway
 from tests.support.waiting import wait_until
 from tests.upgrade.recording import RELEASES, Installation
 from tests.upgrade.test_migrations import migrate, query
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 pytestmark = pytest.mark.parametrize("database", ["sqlite", POSTGRESQL])
 

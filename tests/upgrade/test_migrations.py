@@ -17,12 +17,12 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
-from warrener.db import migrations
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.sqlite import _PAGE_CACHE_KIB
-from warrener.db.store import open_store
-from warrener.db.tables import metadata
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
+from warrener_services.control_plane.db import migrations
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.sqlite import _PAGE_CACHE_KIB
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db.tables import metadata
 
 REVISION = migrations.get_newest_revision()
 NEXT_MIGRATION = """
@@ -71,7 +71,8 @@ def install_next_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cal
     """Provide a function that adds a migration, for this process and for the commands of the returned terminal."""
     directory = shutil.copytree(migrations._MIGRATIONS_DIR, tmp_path / "next")
     (directory / "sitecustomize.py").write_text(
-        "from warrener.db import migrations\nmigrations._MIGRATIONS_DIR = migrations.Path(__file__).parent"
+        "from warrener_services.control_plane.db import migrations\n"
+        "migrations._MIGRATIONS_DIR = migrations.Path(__file__).parent"
     )
 
     def install(more_sql: str = "") -> Terminal:

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.servers.process import find_free_port
 from tests.support.terminal import Terminal
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskRole
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
+from warrener.model.task_states import TaskRole
 
 DIGEST = hashlib.sha256(b"42\n").hexdigest()
 RESULT_LIST = {

@@ -11,7 +11,7 @@ import pytest
 from tests.support.databases import POSTGRESQL
 from tests.upgrade.recording import RELEASES, Installation
 from tests.upgrade.test_migrations import migrate, query
-from warrener.core.task_states import TaskFlag
+from warrener.model.task_states import TaskFlag
 
 OLD_ROWS = """
 UPDATE {schema}tasks SET name = 'warrener.pip-1', kind = 'env' WHERE name = 'ship';

@@ -8,12 +8,12 @@ from typing import Annotated, Literal
 from pydantic import Field, field_validator
 
 from warrener.api.base import AttributedRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
-from warrener.core.field_types import CpuLoad, Int64, LongString, UtcDatetime
-from warrener.core.json_utils import Json
-from warrener.core.pools import (
+from warrener.formats.field_types import CpuLoad, Int64, LongString, UtcDatetime
+from warrener.formats.json_utils import Json
+from warrener.messages.heartbeats import GossipAttributes, HostAttributes
+from warrener.model.pools import (
     DEFAULT_POOL,
 )
-from warrener.messages.heartbeats import GossipAttributes, HostAttributes
 
 
 class WorkerGossipTagView(ResponseModel):

@@ -8,10 +8,10 @@ from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, ActorName, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.api.tasks import ReferenceView
-from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT
+from warrener.formats.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.messages.base import NameText
-from warrener.scheduling.alerts import AlertKind, Severity
+from warrener.model.alerts import AlertKind, Severity
+from warrener.model.ids import DEFAULT_PROJECT
 
 
 class DeadLetterQuery(RequestModel):

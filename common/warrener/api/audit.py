@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseDict, ResponseList, ResponseModel
-from warrener.core.field_types import Count, LongString, SanitizeForStorage, SequenceNumber, UtcDatetime
+from warrener.formats.field_types import Count, LongString, SanitizeForStorage, SequenceNumber, UtcDatetime
 from warrener.messages.base import ProjectText
 
 _MAX_LISTED_VALUES = 3

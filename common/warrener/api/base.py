@@ -13,7 +13,7 @@ from typing import Annotated, Self, TypeVar
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from warrener.api.tables import RowList
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, LongString, SanitizeForStorage
+from warrener.formats.field_types import MAX_RESPONSE_ITEMS, LongString, SanitizeForStorage
 
 MAX_PAGE_SIZE = 1000
 """The maximum number of items in one page of a response."""

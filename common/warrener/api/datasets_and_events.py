@@ -13,8 +13,7 @@ from warrener.api.base import (
     ResponseList,
     ResponseModel,
 )
-from warrener.core.event_outcomes import EventDeliveryOutcome
-from warrener.core.field_types import (
+from warrener.formats.field_types import (
     MAX_RESPONSE_ITEMS,
     Count,
     Int64,
@@ -26,16 +25,17 @@ from warrener.core.field_types import (
     ShortString,
     UtcDatetime,
 )
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.core.yaml_shorthands import ensure_list
+from warrener.formats.json_utils import Json
+from warrener.formats.yaml_shorthands import ensure_list
 from warrener.messages.base import KeyText, NameText, NoteText, RunIdText
-from warrener.scheduling.dataset_partitions import (
+from warrener.model.dataset_partitions import (
     DATA_EVENT_STATE,
     validate_partition_path,
     validate_topic_name,
 )
+from warrener.model.event_outcomes import EventDeliveryOutcome
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 
 PathText = Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
 TopicText = Annotated[ShortString, AfterValidator(validate_topic_name)]

@@ -14,8 +14,8 @@ from pydantic import AfterValidator, Field, ValidationError
 
 from warrener.api.base import RequestModel
 from warrener.config.config_file import SECRET_SETTINGS, format_setting_value
-from warrener.core.sizes import parse_size
-from warrener.core.validation_messages import format_error_detail, format_name, suggest_name
+from warrener.formats.sizes import parse_size
+from warrener.formats.validation_messages import format_error_detail, format_name, suggest_name
 
 SERVER_HOST = "server"
 """The name that stands for the server itself in a pool's `hosts`."""

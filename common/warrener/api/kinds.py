@@ -15,7 +15,7 @@ from types import GenericAlias
 from typing import Any, Literal, NamedTuple
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.users import Role
+from warrener.model.users import Role
 
 Verb = Literal[
     "list", "get", "create", "apply", "update", "delete",
@@ -441,7 +441,7 @@ def parse_reference(verb: Verb, text: str) -> ObjectReference:
     Raises:
         InvalidRequestError: If the kind is unknown or lacks the verb, or if the name is missing or not allowed.
     """
-    from warrener.core.validation_messages import format_name, suggest_name
+    from warrener.formats.validation_messages import format_name, suggest_name
 
     word, slash, name = text.partition("/")
     kind = next((kind for kind in KINDS.values() if word in (kind.name, kind.plural)), None)

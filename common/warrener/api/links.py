@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from urllib.parse import quote
 
-from warrener.core.ids import ITEM_NAME_PATTERN
+from warrener.model.ids import ITEM_NAME_PATTERN
 
 API_PREFIX = "/api/v1"
 """The path prefix of all routes of the REST API, except for the health check."""

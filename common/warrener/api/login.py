@@ -9,7 +9,7 @@ from urllib.parse import unquote
 from pydantic import Field, field_validator
 
 from warrener.api.base import RequestModel, ResponseModel
-from warrener.core.field_types import LongString, UtcDatetime
+from warrener.formats.field_types import LongString, UtcDatetime
 
 _CODE_PATTERN = r"^[0-9a-f]{32}$"
 _PAGE_PATH = re.compile(r"/(?!/)[!-\[\]-~]{0,2000}")

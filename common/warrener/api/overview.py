@@ -9,7 +9,7 @@ from pydantic import Field
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
 from warrener.api.runs import RunFailureView, RunView
 from warrener.api.tasks import WaitReasonView
-from warrener.core.field_types import Int64, LongString, UtcDatetime
+from warrener.formats.field_types import Int64, LongString, UtcDatetime
 
 
 class FailureGroupView(ResponseModel):

@@ -9,9 +9,9 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.api.base import RequestModel, ResponseList, ResponseModel
 from warrener.api.installation import PoolHostsDefinition
-from warrener.core.field_types import Int64, LongString, UtcDatetime
-from warrener.core.pools import POOL_NAME_PATTERN
+from warrener.formats.field_types import Int64, LongString, UtcDatetime
 from warrener.messages.base import ProjectText
+from warrener.model.pools import POOL_NAME_PATTERN
 
 _MAX_PROJECTS = 1_000
 _PROJECTS_DESCRIPTION = (

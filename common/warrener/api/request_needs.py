@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from urllib.parse import unquote
 
 from warrener.api.kinds import KINDS
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 _HANDLED_BY_GATEWAY = re.compile(
     r"/runs/results|/cleanups|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"

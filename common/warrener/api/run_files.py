@@ -7,8 +7,8 @@ from typing import Literal
 from pydantic import Field
 
 from warrener.api.base import RequestModel, ResponseModel
-from warrener.core.field_types import Seconds
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import Seconds
+from warrener.formats.json_utils import Json
 
 
 class DirectoryEntryView(ResponseModel):

@@ -7,8 +7,8 @@ from typing import Literal
 from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
-from warrener.core.field_types import Int64, LongString, UtcDatetime
-from warrener.core.task_states import TaskState
+from warrener.formats.field_types import Int64, LongString, UtcDatetime
+from warrener.model.task_states import TaskState
 
 
 class TaskGroupView(ResponseModel):

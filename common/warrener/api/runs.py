@@ -18,13 +18,13 @@ from warrener.api.base import (
 )
 from warrener.api.tables import format_counts, render_fields, render_rows
 from warrener.api.tasks import TaskView, WaitReasonView
-from warrener.core.durations import format_elapsed
-from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RerunChoice, get_display_run_state
+from warrener.formats.durations import format_elapsed
+from warrener.formats.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
-from warrener.scheduling.alerts import summarize_params
+from warrener.model.alerts import summarize_params
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.run_states import FINAL_RUN_STATES, RerunChoice, get_display_run_state
 
 MAX_OUTPUT_ITEMS = 10
 """The number of items of each map whose output is shown while a run is followed."""

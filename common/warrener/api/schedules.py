@@ -5,14 +5,14 @@ from __future__ import annotations
 from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest, ResponseList, ResponseModel
-from warrener.core.field_types import (
+from warrener.formats.field_types import (
     MAX_INT32,
     Int64,
     LongString,
     ShortString,
     UtcDatetime,
 )
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.messages.base import KeyText, NameText
 
 MAX_UNCONFIRMED_RUNS = 1_000

@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from html import escape
 from typing import Any, Protocol, SupportsIndex, TypeVar
 
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.redaction import redact_urls
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.redaction import redact_urls
 
 MAX_ROWS = 50
 MAX_CELL_CHARS = 200

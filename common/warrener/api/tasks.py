@@ -8,12 +8,12 @@ from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel, ResponseTable
 from warrener.api.tables import format_counts, render_fields, render_rows
-from warrener.core.durations import format_duration, format_elapsed
-from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskRole, TaskState
+from warrener.formats.durations import format_duration, format_elapsed
+from warrener.formats.field_types import Int64, LongString, Seconds, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.usage_and_progress import ProgressFraction, ProgressSnapshot, RequestedResources, ResourceUsage
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.task_states import TaskRole, TaskState
 
 TaskSortOrder = Literal["number", "state", "duration"]
 

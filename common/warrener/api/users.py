@@ -9,11 +9,11 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.api.pools import PoolDefinition, PoolName
-from warrener.core.durations import parse_duration
-from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
-from warrener.core.sizes import parse_size
-from warrener.core.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, MemberKind, Role, is_user_name
+from warrener.formats.durations import parse_duration
+from warrener.formats.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.formats.sizes import parse_size
 from warrener.messages.base import ProjectText
+from warrener.model.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, MemberKind, Role, is_user_name
 
 MAX_TOKEN_LIFETIME = timedelta(days=366)
 MAX_MEMBERS = 10_000

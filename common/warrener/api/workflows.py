@@ -10,8 +10,8 @@ from pydantic import AfterValidator, Field
 from warrener.api.base import AttributedRequest, RequestModel, ResponseList, ResponseModel
 from warrener.api.runs import RunView
 from warrener.api.schedules import ScheduleDetailView, ScheduleView
-from warrener.core.field_types import Int64, LongString, UtcDatetime
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import Int64, LongString, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import DigestText, KeyText
 
 _MAX_FILE_NAME_BYTES = 255

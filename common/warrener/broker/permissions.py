@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from warrener.core.pools import parse_pool_user, qualify_name
+from warrener.model.pools import parse_pool_user, qualify_name
 
 
 class BrokerPermissions(NamedTuple):

@@ -27,9 +27,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from warrener.broker.base import QueueDeclaration
-from warrener.core import task_queues
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.pools import DEFAULT_POOL, get_worker_pool, qualify_name, split_name
+from warrener.model import task_queues
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.pools import DEFAULT_POOL, get_worker_pool, qualify_name, split_name
 
 INGEST_EXCHANGE = "warrener.in"
 DISPATCH_EXCHANGE = "warrener.dispatches"

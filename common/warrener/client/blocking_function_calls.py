@@ -24,7 +24,7 @@ from typing import Any
 from warrener.client.async_client import AsyncClient
 from warrener.client.remote_function import PreparedCall, RemoteFunction
 from warrener.core.errors import ClientClosedError, UnavailableError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 _SERIES_PAUSE_S = 0.05
 """Calls that follow each other within this time are a series. Their results are requested together, when it pauses."""

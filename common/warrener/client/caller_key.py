@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from warrener.client.state_directory import get_default_state_dir
+from warrener.config.state_directory import get_default_state_dir
 from warrener.sdk.state_encryption import add_keys, create_key
 
 _KEY_FILE = "warrener-caller.key"

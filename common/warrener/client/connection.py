@@ -20,8 +20,8 @@ from warrener.client.responses import (
     parse_view,
 )
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
-from warrener.core.json_utils import Json
-from warrener.core.users import is_api_token
+from warrener.formats.json_utils import Json
+from warrener.model.users import is_api_token
 
 if TYPE_CHECKING:
     from warrener.api.admin import GatewayHealthView

@@ -33,7 +33,7 @@ from warrener.client.remote_function import PreparedCall, RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import ClientClosedError, UnavailableError, WarrenerError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 _MAX_POLLS = 4
 """The maximum number of concurrent requests that poll for results.

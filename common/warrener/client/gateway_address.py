@@ -13,15 +13,15 @@ from urllib.parse import quote, urlsplit
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
 from warrener.client.remote.locations import ServerLocation, find_location
-from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, Configuration, load_configuration
 from warrener.config.proxies import build_basic_login
+from warrener.config.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import is_project_name, sanitize_name
-from warrener.core.redaction import redact_secrets
-from warrener.core.users import PROJECT_HEADER
+from warrener.formats.redaction import redact_secrets
+from warrener.model.ids import is_project_name, sanitize_name
+from warrener.model.users import PROJECT_HEADER
 
 if TYPE_CHECKING:
     from warrener.client.remote.session import RemoteServerSession

@@ -23,7 +23,7 @@ A client asks an embedded server to make way if it would itself have started tha
 `warrener.client.fingerprint`). If the server is busy, the client uses it as it is.
 
 A server that is stopping sends nothing, so a new client waits until the connection closes, and then starts the next
-server. `warrener.client.state_directory` describes the locks.
+server. `warrener.config.state_directory` describes the locks.
 
 This module imports only the standard library, so that the server and the client load their modules at the same time.
 """
@@ -44,16 +44,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from warrener.client import state_directory as states
 from warrener.client.fingerprint import compute_fingerprint
 from warrener.client.remote.locations import HERE
-from warrener.client.state_directory import ControlConnection, ServerRecord, StateDirectoryLostError, StopCondition
+from warrener.config import state_directory as states
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
+from warrener.config.state_directory import ControlConnection, ServerRecord, StateDirectoryLostError, StopCondition
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 if TYPE_CHECKING:
     from warrener.config.target_address import TargetAddress
-    from warrener.runtime.command_context import CommandContext
+    from warrener.fs.command_context import CommandContext
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
@@ -197,7 +197,7 @@ class LocalServerSession:
 
     def share_env(self) -> str | None:
         """Pass this process's variables, umask and limits to the server, if any. Return their ID for submissions."""
-        from warrener.runtime.command_context import CommandContext
+        from warrener.fs.command_context import CommandContext
 
         context = CommandContext.read()
         with self._lock:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.config_file import Configuration
 from warrener.config.settings import Settings
-from warrener.core.validation_messages import format_path, suggest_name
+from warrener.formats.validation_messages import format_path, suggest_name
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, match_overrides
 from warrener.workflows.spec.task_kinds import is_job

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.package_changes import describe_package_change
-from warrener.core.validation_messages import format_path
+from warrener.formats.validation_messages import format_path
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment
+from warrener.model.package_changes import describe_package_change
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.software import ENVIRONMENT_FIELDS, PROJECT_ENVIRONMENT_FIELD
 

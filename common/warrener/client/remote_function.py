@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.api.runs import RunResult
 from warrener.client import requests
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError
-from warrener.core.ids import sanitize_name
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
+from warrener.formats.json_utils import Json, dump_json
+from warrener.model.ids import sanitize_name
+from warrener.model.run_states import RunState
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import POSITIONAL_ARGUMENT
-from warrener.sdk.serialization import Encoder
-from warrener.sdk.signatures import bind_arguments, read_signature
+from warrener.sdk.introspection.signatures import bind_arguments, read_signature
 from warrener.sdk.storage import ConstantStore
-from warrener.sdk.task_fields import FieldBuilder
+from warrener.sdk.values.serialization import Encoder
+from warrener.sdk.workflow_function.task_fields import FieldBuilder
 
 if TYPE_CHECKING:
     from warrener.packaging.uploads import Upload

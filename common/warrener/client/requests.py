@@ -18,9 +18,9 @@ from urllib.parse import quote, urlencode
 from warrener.api.links import API_PREFIX, is_path_segment
 from warrener.api.request_needs import list_affected_runs, needs_scheduler
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
-from warrener.core.ids import ITEM_NAME_PATTERN
-from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.users import contains_token
+from warrener.formats.json_utils import Json, dump_json_unicode
+from warrener.model.ids import ITEM_NAME_PATTERN
+from warrener.model.users import contains_token
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
@@ -143,7 +143,7 @@ def serialize_run(run: RunRequest) -> str:
     """
     from pydantic_core import from_json
 
-    from warrener.core.validation_messages import find_non_json, format_problems
+    from warrener.formats.validation_messages import find_non_json, format_problems
 
     # pydantic would convert the parameters that are not JSON, instead of rejecting them.
     fields = run.model_dump(mode="json", exclude={"params"}, exclude_defaults=True)
@@ -238,7 +238,7 @@ def validate_run_request(run: RunRequest | Mapping[str, Any]) -> RunRequest:
     from pydantic import ValidationError
 
     from warrener.api.runs import RunRequest
-    from warrener.core.validation_messages import format_error_detail
+    from warrener.formats.validation_messages import format_error_detail
 
     if isinstance(run, RunRequest):
         return run

@@ -28,9 +28,9 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
+from warrener.formats.json_utils import Json
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -243,7 +243,7 @@ def parse_view(view: type[V], value: Json) -> V:
     """
     from pydantic import ValidationError  # Commands that only read load this module, and do not need pydantic.
 
-    from warrener.core.validation_messages import format_error_detail
+    from warrener.formats.validation_messages import format_error_detail
 
     try:
         parsed: V = _get_adapter(cast("Any", view)).validate_python(value)

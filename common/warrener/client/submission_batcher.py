@@ -16,7 +16,7 @@ from warrener.api.runs import RunRequest, SubmitResponse, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.messages.base import split_into_batches
 
 _MAX_BATCH_CHARS = 256 * 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 
-from warrener.core.sizes import format_size
+from warrener.formats.sizes import format_size
 
 ProgressMessages = Callable[[str], None]
 """Receives a line for the user at the start of a transfer, and every few seconds while it lasts."""

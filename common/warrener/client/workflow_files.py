@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import ValidationProblem, format_problems
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import ValidationProblem, format_problems
 from warrener.packaging.uploads import Upload
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import load_workflow, set_directory

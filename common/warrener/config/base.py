@@ -15,10 +15,11 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from warrener.config.transport_security import check_url
-from warrener.core.duration_fields import PositiveDuration
-from warrener.core.ids import NAME_RULE, is_valid_name
-from warrener.core.sizes import parse_size
 from warrener.core.system.host import get_host_name
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.names import NAME_RULE
+from warrener.formats.sizes import parse_size
+from warrener.model.ids import is_valid_name
 
 Preset = Literal["laptop", "lab", "fleet"]
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.shell_and_paths import split_stage_roots
-from warrener.core.text import decode_text
+from warrener.formats.text import decode_text
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from warrener.core.durations import parse_duration
-from warrener.core.sizes import parse_size
-from warrener.core.validation_messages import suggest_name
+from warrener.formats.durations import parse_duration
+from warrener.formats.sizes import parse_size
+from warrener.formats.validation_messages import suggest_name
 
 _DEFAULT_MAX = "4"
 

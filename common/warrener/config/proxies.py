@@ -18,7 +18,7 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from warrener.config.transport_security import is_local_address
 from warrener.core.errors import describe_error, explain_connection_error
-from warrener.core.redaction import has_unencoded_password
+from warrener.formats.redaction import has_unencoded_password
 
 DEFAULT_PORTS = {"http": 80, "https": 443}
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.mounted_secrets import is_mounted_secret
+from warrener.fs.mounted_secrets import is_mounted_secret
 
 FILE_SUFFIX = "_FILE"
 _MAX_FILE_BYTES = 64 * 1024

@@ -32,16 +32,16 @@ from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalNam
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
-from warrener.core.duration_fields import Duration, LeaseDuration, PositiveDuration
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import is_valid_name
-from warrener.core.pilots import PilotConfig
-from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.shell_and_paths import split_stage_roots
-from warrener.core.sizes import parse_size
 from warrener.core.system.host import count_cpus
-from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
-from warrener.core.validation_messages import format_error_detail
+from warrener.formats.duration_fields import Duration, LeaseDuration, PositiveDuration
+from warrener.formats.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
+from warrener.formats.sizes import parse_size
+from warrener.formats.validation_messages import format_error_detail
+from warrener.model.ids import is_valid_name
+from warrener.model.pilots import PilotConfig
+from warrener.model.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 

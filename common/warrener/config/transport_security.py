@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qs, urlsplit
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.redaction import URL_ENCODING_HINT, has_unencoded_password, split_host_list
+from warrener.formats.redaction import URL_ENCODING_HINT, has_unencoded_password, split_host_list
 
 if TYPE_CHECKING:
     import ssl

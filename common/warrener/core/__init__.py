@@ -1,1 +1,1 @@
-"""Basic types and helpers used throughout Warrener: IDs, errors, state machines, clocks and input validation."""
+"""The basics that know nothing of workflows: errors, clocks, concurrency and the operating system."""

@@ -15,13 +15,13 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from warrener.config.settings import Settings
-from warrener.core.field_types import MessageText, SanitizeForStorage
-from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation_messages import describe_value, find_non_json, format_path
+from warrener.formats.field_types import MessageText, SanitizeForStorage
+from warrener.formats.json_utils import Json, dump_json_unicode
+from warrener.formats.validation_messages import describe_value, find_non_json, format_path
 from warrener.messages.sensors import SensorResult
+from warrener.model.dataset_partitions import validate_partition_path
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.plugins import PluginGroup
-from warrener.scheduling.dataset_partitions import validate_partition_path
 
 
 def _validate_line(text: str) -> str:

@@ -19,8 +19,8 @@ from typing import TypeVar
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.validation_messages import format_error_detail, format_location
 from warrener.external.base import ADAPTERS, ExternalJobAdapter
+from warrener.formats.validation_messages import format_error_detail, format_location
 from warrener.plugins import PluginError
 
 

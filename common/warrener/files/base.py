@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.files.directory_store import DirectoryStore, StoredContent
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef
 
 MAX_SCRIPT_BYTES = 1024 * 1024
 """A larger script is not kept with its run, and an upload's larger file is a script only if its suffix says so."""
@@ -154,7 +154,8 @@ class AbsoluteInputs(NamedTuple):
         named: The absolute paths that its command names. Only readable files count, and directories of moderate
             size if the path ends with `/`.
         is_fast: Whether the size and modification time of a file stand for its content.
-        used: The absolute paths and patterns that a function's code names; see `warrener.sdk.named_files`.
+        used: The absolute paths and patterns that a function's code names; see
+            `warrener.sdk.workflow_function.named_files`.
     """
 
     declared: Sequence[str]

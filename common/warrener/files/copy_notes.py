@@ -7,7 +7,7 @@ that the run itself writes.
 
 from __future__ import annotations
 
-from warrener.core.sizes import format_size
+from warrener.formats.sizes import format_size
 
 MIN_ANNOUNCED_BYTES = 10**9
 

@@ -25,7 +25,6 @@ from itertools import filterfalse, product, takewhile
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import get_creation_key
 from warrener.core.system.files import O_SEARCH, sync_filesystem
 from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
@@ -50,6 +49,7 @@ from warrener.fs.safe_io import (
     open_resolved_fd,
     write_atomically,
 )
+from warrener.model.ids import get_creation_key
 
 STATE_DIR_NAME = ".warrener"
 _OWN_FILES = LocalAccess(trusts_workflows=True)

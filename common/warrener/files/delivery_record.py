@@ -15,9 +15,9 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, NamedTuple
 
-from warrener.core.ids import get_creation_key, get_creation_time, is_run_id
 from warrener.files.manifest import Entry, PathPatterns, is_inner_path, is_selected
 from warrener.files.output_units import Origin
+from warrener.model.ids import get_creation_key, get_creation_time, is_run_id
 
 
 class Publication(NamedTuple):

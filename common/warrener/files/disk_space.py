@@ -14,10 +14,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
-from warrener.core.sizes import format_size
 from warrener.core.system.files import measure_disk
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import Entry
+from warrener.formats.sizes import format_size
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 

@@ -14,7 +14,6 @@ from typing import NamedTuple
 from cachetools import LRUCache
 
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import RunId
 from warrener.files.base import MissingContentError, ignore_wait
 from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
 from warrener.files.run_directory import set_run_directory_access, update_run_directory
@@ -37,6 +36,7 @@ from warrener.messages.run_files import (
     RunFileRequest,
     RunFileResponse,
 )
+from warrener.model.ids import RunId
 
 JobRequestHandler = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
 """Answers a request with the action `inputs`, `items`, `deleted`, `survey` or `clean`, whose layers are complete."""

@@ -15,8 +15,6 @@ from pathlib import Path
 from cachetools import LRUCache
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.sizes import format_binary_size
 from warrener.files.base import (
     MAX_SCRIPT_BYTES,
     ContentStore,
@@ -43,6 +41,8 @@ from warrener.files.manifest import (
 from warrener.files.relay import open_relayed_store
 from warrener.files.uploads import UploadStore, list_scripts, place_files
 from warrener.files.workspace import open_store
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_binary_size
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread

@@ -13,10 +13,10 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.core.ids import AttemptRef, is_run_id
 from warrener.files.disk_space import get_usable_bytes
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.tree_removal import remove_tree
+from warrener.model.ids import AttemptRef, is_run_id
 
 
 def replace_undeclared(site: SiteLayout, job: str, ref: AttemptRef, *, has_files: bool) -> None:

@@ -25,11 +25,11 @@ from warrener.api.links import API_PREFIX
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
-from warrener.core.json_utils import parse_json_object
-from warrener.core.redaction import redact_secrets
 from warrener.files.base import ProgressReporter, WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry
+from warrener.formats.json_utils import parse_json_object
+from warrener.formats.redaction import redact_secrets
 from warrener.fs.safe_io import open_regular_fd, open_regular_file
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import UploadDownloadLink

@@ -35,7 +35,6 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.files.digests import DigestCache, get_signature, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
 from warrener.files.disk_space import release_space, require_ample_space, reserve_space
@@ -65,6 +64,7 @@ from warrener.fs.safe_io import (
 )
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.tree_removal import remove_tree
+from warrener.model.ids import AttemptRef
 from warrener.sdk.encoding import FAILURE_DIR
 
 InputMode = Literal["copy", "symlink"]

@@ -10,8 +10,8 @@ import os
 import re
 from pathlib import Path
 
-from warrener.core.text import decode_text
-from warrener.core.validation_messages import format_name
+from warrener.formats.text import decode_text
+from warrener.formats.validation_messages import format_name
 from warrener.fs.safe_io import open_parent, read_regular_file
 
 MAX_FILE_BYTES = 64 * 1024 * 1024

@@ -20,7 +20,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
 from warrener.core.system.files import O_SEARCH
-from warrener.core.text import decode_text
+from warrener.formats.text import decode_text
 from warrener.fs.permissions import create_directory
 
 _MAX_PATH_PARTS = 1_000

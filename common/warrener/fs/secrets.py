@@ -15,10 +15,10 @@ import os
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.mounted_secrets import is_mounted_secret
-from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
+from warrener.formats.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
+from warrener.fs.mounted_secrets import is_mounted_secret
 from warrener.fs.safe_io import open_regular_file
+from warrener.model.ids import DEFAULT_PROJECT
 
 EXTERNAL_SCOPE = Path("external")
 """The subdirectory with the secrets of external systems."""

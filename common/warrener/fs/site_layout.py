@@ -29,7 +29,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, RunId, WorkerName
+from warrener.model.ids import DEFAULT_PROJECT, AttemptRef, RunId, WorkerName
 
 SITE_ID_FILE = "site-id"
 

@@ -13,12 +13,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from warrener.core.durations import parse_duration
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
+from warrener.formats.durations import parse_duration
+from warrener.formats.json_utils import Json
 from warrener.local.prompts import ask_for_values
+from warrener.model.ids import RunId
 from warrener.sdk.futures import Request
-from warrener.sdk.task_fields import FieldBuilder, expand_patterns, iter_leaves, map_leaves, to_json
+from warrener.sdk.workflow_function.task_fields import FieldBuilder, expand_patterns, iter_leaves, map_leaves, to_json
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec

@@ -14,9 +14,9 @@ from warrener.api.runs import MAX_TASKS_PER_DRIVE
 from warrener.api.tasks import TaskResultView, TaskView
 from warrener.client.sync_client import Client
 from warrener.core.errors import ConflictError, FailureCause, InvalidWorkflowError, UnavailableError, WarrenerError
-from warrener.core.json_utils import Json
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.formats.json_utils import Json
 from warrener.local.embedded import Connection
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 
 RETRY_DELAY_S = 3.0
 _MAX_RENEWAL_INTERVAL_S = 15.0

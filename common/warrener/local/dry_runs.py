@@ -19,18 +19,18 @@ from typing import Any, NamedTuple, NoReturn
 
 from warrener.api.runs import DryRunCall, DryRunView
 from warrener.client.workflow_files import LoadedWorkflow
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.packaging.python_definitions import DefinitionBuilder
 from warrener.packaging.user_code import convert_user_error, get_code, locate_caller
-from warrener.sdk.call_values import CallValues, Source
-from warrener.sdk.caller_state import Caller, record_baseline
-from warrener.sdk.code_graph import CodeGraph
-from warrener.sdk.driver import Call, Driver
-from warrener.sdk.fingerprints import Fingerprints
+from warrener.sdk.caller.state import Caller, record_baseline
 from warrener.sdk.futures import ACTIVE_RUNNER
-from warrener.sdk.job import CATALOG_FILE
-from warrener.sdk.packaged_files import GRAPH_FILE
 from warrener.sdk.state_encryption import create_key
+from warrener.sdk.task_process.job import CATALOG_FILE
+from warrener.sdk.watching.code_graph import CodeGraph
+from warrener.sdk.watching.packaged_files import GRAPH_FILE
+from warrener.sdk.workflow_function.call_values import CallValues, Source
+from warrener.sdk.workflow_function.driver import Call, Driver
+from warrener.sdk.workflow_function.fingerprints import Fingerprints
 
 MAX_CALLS = 20_000
 _MAX_REQUEST_BYTES = 800 * 1024

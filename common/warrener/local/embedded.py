@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
 from warrener.client.remote.locations import ServerLocation, find_location
-from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import Configuration, load_configuration
+from warrener.config.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.target_address import LOCAL_TYPE, describe_target
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.fs.python_projects import find_project_root

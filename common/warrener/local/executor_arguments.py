@@ -4,7 +4,7 @@ The function, each large argument and each variable of the caller's state is a s
 digests, so the calls that share one also share its copy in this process, its transfer and its place in the store. The
 code package has only the modules and the command line.
 
-An executor is created long after the imports, so it cannot know what they have left (`warrener.sdk.caller_state`).
+An executor is created long after the imports, so it cannot know what they have left (`warrener.sdk.caller.state`).
 All variables of the main script therefore count as changed, and those of other modules if they change from now on.
 """
 
@@ -26,27 +26,27 @@ from weakref import WeakValueDictionary
 
 from cachetools import TTLCache
 
-from warrener.core.json_utils import Json
 from warrener.files.workspace import open_store
+from warrener.formats.json_utils import Json
 from warrener.local.embedded import Connection
 from warrener.packaging.code_versions import find_changed_modules
 from warrener.packaging.function_packages import FunctionPackage, list_notebook_classes
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
-from warrener.sdk.caller_state import Baseline, Caller, ImportValues
-from warrener.sdk.code_graph import CodeGraph
+from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.code_references import NOTEBOOK, reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import CODE_ARGUMENT, FUNCTION_ARGUMENT, TAG, VALUE, VARIABLES_ARGUMENT
 from warrener.sdk.executor_calls import ExecutorCall, restore_proxy
-from warrener.sdk.fingerprints import Fingerprints
-from warrener.sdk.job import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
-from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
-from warrener.sdk.signatures import bind_arguments
+from warrener.sdk.introspection.signatures import bind_arguments
+from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.storage import ConstantStore, build_reference
-from warrener.sdk.task_fields import escape, map_leaves
-from warrener.sdk.user_modules import is_user_module
+from warrener.sdk.task_process.job import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
+from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.variables import is_code, list_related_modules
+from warrener.sdk.watching.code_graph import CodeGraph
+from warrener.sdk.workflow_function.fingerprints import Fingerprints
+from warrener.sdk.workflow_function.task_fields import escape, map_leaves
 
 _UPLOAD_TTL_S = 600.0
 """How long an upload is assumed to stay on the server, which deletes those that are not used."""

@@ -40,9 +40,7 @@ from warrener.client.caller_key import get_caller_key
 from warrener.client.sync_client import Client
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.system.host import count_cpus
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_states import TaskState
-from warrener.core.validation_messages import ValidationProblem, format_path
+from warrener.formats.validation_messages import ValidationProblem, format_path
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.python_projects import find_project_root
 from warrener.local.driven_runs import RETRY_DELAY_S, DrivenRun, RunResult
@@ -50,8 +48,10 @@ from warrener.local.embedded import connect
 from warrener.local.executor_arguments import CallEncoder, EncodedCall, ValueSender
 from warrener.local.results import load_call_result, load_value
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
+from warrener.model.task_queues import LOCAL_TARGET
+from warrener.model.task_states import TaskState
 from warrener.sdk.executor_calls import InitializerError
-from warrener.sdk.task_fields import FieldBuilder
+from warrener.sdk.workflow_function.task_fields import FieldBuilder
 from warrener.workflows.loader import inline_software_files, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
 

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Mapping
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
+from warrener.formats.json_utils import Json, dump_json
 from warrener.workflows.param_values import ValueReader
 from warrener.workflows.spec.params import ParamSpec, resolve_params
 

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.client.remote.locations import find_project
-from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
+from warrener.config.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
 from warrener.core.shell_and_paths import is_url
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskState
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
+from warrener.model.task_states import TaskState
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView

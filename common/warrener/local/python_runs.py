@@ -28,7 +28,7 @@ from warrener.packaging.python_definitions import CallerOptions
 from warrener.packaging.user_code import format_line, locate_caller
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.futures import DirectRunner, Request
-from warrener.sdk.signatures import read_signature
+from warrener.sdk.introspection.signatures import read_signature
 
 _JOB_MODULE = "warrener.sdk.job_main"
 

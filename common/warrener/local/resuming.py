@@ -35,20 +35,20 @@ from typing import Any, Self
 
 from warrener.api.runs import RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
-from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
+from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.core.errors import ChoiceRequiredError, ConflictError, WarrenerError
-from warrener.core.ids import WORK_TAG_PREFIX, get_creation_key
-from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
-from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
+from warrener.formats.json_utils import Json
 from warrener.fs.locks import close_on_fork
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL
+from warrener.model.ids import WORK_TAG_PREFIX, get_creation_key
+from warrener.model.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.workflows.sources import estimate_copied_sources, find_publish_url
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]

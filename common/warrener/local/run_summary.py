@@ -10,25 +10,25 @@ from dataclasses import dataclass
 from functools import partial
 
 from warrener.api.descriptions.job_locations import format_job, format_partial_output
-from warrener.api.runs import RunDetailView
-from warrener.api.tasks import PilotView, TaskDetailView, TaskView
-from warrener.client.sync_client import Client
-from warrener.core.control_characters import shorten_reason
-from warrener.core.errors import FailureCause, NotFoundError, TaskFailedError
-from warrener.core.redaction import REDACTED, redact_for_sharing, redact_param
-from warrener.core.run_states import RunState
-from warrener.core.shell_and_paths import format_command
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
-from warrener.local.published_files import PublishedFiles, list_published_files
-from warrener.local.run_progress.follower import MAX_NAMED_FAILURES
-from warrener.local.run_progress.task_display import (
+from warrener.api.descriptions.task_display import (
     format_logs_command,
     format_run_time,
     list_failed_tasks,
     list_own_tasks,
 )
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import PilotView, TaskDetailView, TaskView
+from warrener.client.sync_client import Client
+from warrener.core.errors import FailureCause, NotFoundError, TaskFailedError
+from warrener.core.shell_and_paths import format_command
+from warrener.formats.control_characters import shorten_reason
+from warrener.formats.redaction import REDACTED, redact_for_sharing, redact_param
+from warrener.local.published_files import PublishedFiles, list_published_files
+from warrener.local.run_progress.follower import MAX_NAMED_FAILURES
 from warrener.local.run_progress.task_output import clean_output_line, read_log_tail
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.model.task_states import BUILD_ROLES, TaskRole, TaskState
 
 LOG_TAIL_LINES = 20
 OMITTED_FRAMES = "  … (frames in libraries)"

@@ -19,16 +19,12 @@ from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, 
 from warrener.api.runs import DryRunView
 from warrener.client.overrides import add_overrides, warn_of_unused
 from warrener.client.remote.locations import remember_run
-from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, StateDirectoryLostError, find_project_state
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.config_file import list_search_directories, load_configuration
 from warrener.config.settings import Settings
+from warrener.config.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, StateDirectoryLostError, find_project_state
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_states import TaskState
 from warrener.local.embedded import Connection, connect
 from warrener.local.published_files import download_results
 from warrener.local.resuming import RunStarter, StartedRun, is_interrupted
@@ -36,6 +32,10 @@ from warrener.local.run_progress.follower import RunFollower
 from warrener.local.run_progress.updates import ProgressCallback
 from warrener.local.run_summary import RunSummary, list_all_tasks, summarize_run
 from warrener.local.ui_links import describe_run_page
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import LOCAL_TARGET
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD
 

@@ -13,8 +13,8 @@ from datetime import datetime
 from typing import NamedTuple
 
 from warrener.api.tasks import MapItemsView, TaskView
-from warrener.core.durations import format_duration
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.formats.durations import format_duration
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 
 _MIN_EXECUTED_ITEMS = 3
 _EXECUTED_STATES = (TaskState.SUCCEEDED, TaskState.FAILED)

@@ -21,7 +21,6 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Protocol, runtime_checkable
 
-from warrener.core.ids import RunId
 from warrener.files.base import ContentStore, JobHost, Storage
 from warrener.files.directory_store import StoredContent
 from warrener.files.manifest import NO_TASK, UPLOAD_STORE
@@ -49,6 +48,7 @@ from warrener.messages.run_files import (
     RunFileRequest,
     RunFileResponse,
 )
+from warrener.model.ids import RunId
 
 _BATCH_KEYS = 500
 _MAX_PROBLEMS = 20

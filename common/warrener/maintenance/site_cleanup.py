@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from warrener.core.ids import RunId
 from warrener.core.system.files import measure_disk
 from warrener.files.manifest import Manifest
 from warrener.files.run_directory import (
@@ -32,6 +31,7 @@ from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
+from warrener.model.ids import RunId
 from warrener.targets.attempt_dir import is_running
 from warrener.targets.environments.images import release_image
 from warrener.targets.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use

@@ -18,8 +18,8 @@ import re
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.heartbeats import GossipAttributes
+from warrener.model.task_kinds import TaskKind
 
 MAX_TAG_BYTES = 512
 """Serf's limit on the size of all tags of a member, as encoded with MessagePack after one marker byte."""

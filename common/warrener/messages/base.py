@@ -9,19 +9,11 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstra
 
 from warrener.broker.base import MAX_BODY_BYTES
 from warrener.core.errors import InvalidMessageError
-from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage, ShortString, UtcDatetime
-from warrener.core.ids import (
-    DEFAULT_PROJECT,
-    NAME_REGEX,
-    AttemptRef,
-    InstanceId,
-    RunId,
-    TaskRef,
-    WorkerName,
-    is_project_name,
-)
-from warrener.core.pools import POOL_NAME_PATTERN
-from warrener.core.validation_messages import format_error_detail
+from warrener.formats.field_types import MAX_INT32, Count, SanitizeForStorage, ShortString, UtcDatetime
+from warrener.formats.names import NAME_REGEX
+from warrener.formats.validation_messages import format_error_detail
+from warrener.model.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, is_project_name
+from warrener.model.pools import POOL_NAME_PATTERN
 
 RunIdText = Annotated[RunId, StringConstraints(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]
 WorkerNameText = Annotated[WorkerName, StringConstraints(pattern=rf"^(?:{POOL_NAME_PATTERN}\.)?{NAME_REGEX}$")]

@@ -10,11 +10,11 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, StringConstraints
 
-from warrener.core.field_types import Count, MessageText, Seconds, ShortString, UtcDatetime
-from warrener.core.ids import MAX_SHARDS
-from warrener.core.pools import split_name
-from warrener.core.task_states import WaitReason
+from warrener.formats.field_types import Count, MessageText, Seconds, ShortString, UtcDatetime
 from warrener.messages.base import MAX_NAMED_ITEMS, MessageBody, MessageModel, NameText, RunIdText, WorkerNameText
+from warrener.model.ids import MAX_SHARDS
+from warrener.model.pools import split_name
+from warrener.model.task_states import WaitReason
 
 DEMAND_TTL_S = 15.0
 """How long a `SchedulerDemand` message remains valid. Schedulers send one every five seconds."""

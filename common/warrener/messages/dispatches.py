@@ -8,10 +8,8 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MAX_INT32, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS, RunId, TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.field_types import MAX_INT32, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
@@ -27,7 +25,9 @@ from warrener.messages.base import (
 )
 from warrener.messages.files import MAX_KNOWN_INPUTS, MAX_LAYERS, Layer, ShortDigest, TouchRequest
 from warrener.messages.turns import HistoryPage
-from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
+from warrener.model.attempt_progress import MAX_PROGRESS_LINE_LENGTH
+from warrener.model.ids import DEFAULT_PROJECT, MAX_SHARDS, RunId, TaskRef
+from warrener.model.task_kinds import TaskKind
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct dispatch may start without a claim."""
@@ -112,7 +112,7 @@ class Dispatch(AttemptScopedModel):
     isolated: bool = False
     """Whether the call must run in a separate process, because workers died while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
-    """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
+    """The previous attempt's last progress, as a line that `warrener.model.attempt_progress` parses."""
     first_run: RunIdText | None = None
     """For a task of a linked run, the first run of its chain."""
     call_signature: ShortString = ""

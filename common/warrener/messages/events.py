@@ -8,11 +8,11 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import Count, ExitCode, MessageText, ShortString, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT
+from warrener.formats.field_types import Count, ExitCode, MessageText, ShortString, UtcDatetime
 from warrener.messages.base import MAX_REPLY_ITEMS, MessageBody, MessageModel, NameText, RunIdText
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
-from warrener.scheduling.alerts import Alert, Severity
+from warrener.model.alerts import Alert, Severity
+from warrener.model.ids import DEFAULT_PROJECT
 
 _SUGGESTED_COMMAND_PATTERN = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
 """The commands that an alert may suggest to administrators. They are restricted because any process can send alerts."""

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import (
+from warrener.formats.field_types import (
     MAX_INT32,
     MAX_TOUCH_PATTERNS,
     LongString,
@@ -19,7 +19,7 @@ from warrener.core.field_types import (
     SanitizeForStorage,
     ShortString,
 )
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel, RunIdText
 from warrener.scheduling.wait_state import ExaminedInputs
 

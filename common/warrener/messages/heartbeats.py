@@ -10,9 +10,8 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import Count, CpuLoad, SanitizeForStorage, SequenceNumber, ShortString
-from warrener.core.ids import NAME_REGEX
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.field_types import Count, CpuLoad, SanitizeForStorage, SequenceNumber, ShortString
+from warrener.formats.names import NAME_REGEX
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
@@ -29,7 +28,8 @@ from warrener.messages.usage_and_progress import (
     ProgressReport,
     TargetJobReport,
 )
-from warrener.scheduling.placement.resources import UNLIMITED_RESOURCES, ResourceVector
+from warrener.model.resources import UNLIMITED_RESOURCES, ResourceVector
+from warrener.model.task_kinds import TaskKind
 
 Dedication = Annotated[str, StringConstraints(pattern=f"^(class|owner|project)={NAME_REGEX}$")]
 CacheKey = Annotated[str, StringConstraints(max_length=16)]

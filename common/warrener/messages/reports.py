@@ -11,8 +11,8 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import (
     AttemptScopedModel,
     InstanceIdText,

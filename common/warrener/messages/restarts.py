@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import StringConstraints
 
-from warrener.core.field_types import Count, MessageText
+from warrener.formats.field_types import Count, MessageText
 from warrener.messages.base import MessageBody, WorkerNameText
 
 

@@ -6,8 +6,8 @@ from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import LongString, MessageText
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import LongString, MessageText
+from warrener.formats.json_utils import Json
 from warrener.fs.permissions import UNCHANGED_GROUP
 from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText
 from warrener.messages.dispatches import UploadDownloadLink

@@ -9,10 +9,10 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import MessageText, SanitizeForStorage, ShortString
+from warrener.formats.json_utils import Json
 from warrener.messages.base import InstanceIdText, MessageBody, MessageModel, NameText
+from warrener.model.ids import DEFAULT_PROJECT
 
 MAX_SENSOR_CHECKS = 10
 SENSOR_CHECK_TIMEOUT_S = 20.0

@@ -30,9 +30,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from warrener.config.secret_files import is_readable_by_others
 from warrener.core.errors import ForgedMessageError, InvalidSettingsError
-from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.fs.safe_io import read_text_limited
 from warrener.messages.base import MessageBody, decode, encode
+from warrener.model.ids import AttemptRef, InstanceId, WorkerName
 
 MAX_KEY_FILE_BYTES = 4096
 """The read limit for a key file. A valid file contains only 64 hexadecimal digits."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.messages.encryption import decrypt, encrypt, unseal
 from warrener.messages.signing import ClaimTokenKey
 

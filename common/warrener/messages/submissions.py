@@ -6,9 +6,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import MessageText, SanitizeForStorage, ShortString, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import (
     MAX_PARALLEL,
     MAX_TAGS,
@@ -21,6 +20,7 @@ from warrener.messages.base import (
     RunIdText,
     TagText,
 )
+from warrener.model.ids import DEFAULT_PROJECT
 
 MAX_RUNS_PER_MESSAGE = 10_000
 """The maximum number of runs in one message."""

@@ -1,4 +1,6 @@
-"""What the scheduler and the driver of a Python workflow tell each other. `warrener.sdk.driver` explains the design.
+"""What the scheduler and the driver of a Python workflow tell each other.
+
+`warrener.sdk.workflow_function.driver` explains the design.
 
 Each turn of a driver is an attempt of its task. The dispatch has a `HistoryPage`, and the output of the attempt is a
 `TurnReport`. An entry of the history is one of these:
@@ -17,8 +19,8 @@ from typing import Annotated
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage
-from warrener.core.json_utils import Json
+from warrener.formats.field_types import MAX_INT32, Count, SanitizeForStorage
+from warrener.formats.json_utils import Json
 from warrener.messages.base import MessageModel
 from warrener.scheduling.drivers import ReplayReason
 

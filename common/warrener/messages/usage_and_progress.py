@@ -7,8 +7,8 @@ from typing import Annotated, Literal
 from pydantic import Field, ValidationError
 from pydantic_core import to_json
 
-from warrener.core.control_characters import MAX_REASON_CHARS
-from warrener.core.field_types import MAX_INT32, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
+from warrener.formats.control_characters import MAX_REASON_CHARS
+from warrener.formats.field_types import MAX_INT32, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
 from warrener.messages.base import MessageModel
 
 ProgressFraction = Annotated[float, Field(ge=0, le=1, allow_inf_nan=False)]

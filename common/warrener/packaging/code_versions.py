@@ -4,7 +4,7 @@ It is the version that the program has imported, because the program's variables
 
 - While the package's imported modules are the same on the disk, every file comes from the disk. An edit to a data file,
   or to a module that only tasks import, thus takes effect at once.
-- Otherwise every file comes from those that `warrener.sdk.imported_files` has kept.
+- Otherwise every file comes from those that `warrener.sdk.caller.imported_files` has kept.
 - If the program has modules of both versions, there is no right choice, and packaging fails.
 """
 
@@ -29,8 +29,8 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.system.host import get_uptime_s
 from warrener.core.system.processes import ProcessStatus
 from warrener.fs.python_imports import LocalModule, ModuleLocator, find_modules
+from warrener.sdk.caller.imported_files import FILES, ImportedModule, read_file
 from warrener.sdk.conversion import get_module_name
-from warrener.sdk.imported_files import FILES, ImportedModule, read_file
 
 _CLOCK_SKEW_S = 60.0
 """How far the clock of a file server may lag behind."""

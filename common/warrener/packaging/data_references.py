@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from warrener.packaging.module_names import ModuleNames, Target
 from warrener.packaging.path_patterns import PathScanner, Use
-from warrener.sdk.path_marks import PACKAGE, PARAMETER, TOKEN, UNKNOWN, strip_database_url
+from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, TOKEN, UNKNOWN, strip_database_url
 
 
 class DataFile(NamedTuple):

@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import Any
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.json_utils import Json
 from warrener.core.system.host import get_host_name
+from warrener.formats.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.code_versions import CodeVersion
@@ -41,16 +41,16 @@ from warrener.packaging.reachability import build_graph
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
 from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
 from warrener.sdk import pickling
-from warrener.sdk.code_graph import IMPORTS, CodeGraph
+from warrener.sdk.caller.imported_files import MAX_DATA_FILE_BYTES, OWN_PACKAGES, read_file
 from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import DecoratedFunction
-from warrener.sdk.imported_files import MAX_DATA_FILE_BYTES, OWN_PACKAGES, read_file
-from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
-from warrener.sdk.packaged_files import DATA_MARKER_FILE, EARLIER_MARKER_FILE, GRAPH_FILE
-from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.task_process.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
+from warrener.sdk.values.serialization import get_class_tag
+from warrener.sdk.watching.code_graph import IMPORTS, CodeGraph
+from warrener.sdk.watching.packaged_files import DATA_MARKER_FILE, EARLIER_MARKER_FILE, GRAPH_FILE
 
 Function = Callable[..., Any]
 

@@ -1,7 +1,8 @@
 """Computes digests of a package's code in which imported modules and data files count whole.
 
 They are the fingerprints of an `Executor`'s calls. They are also those that version 0.3 has given to tasks, so a rerun
-recognizes the finished calls of its runs only while they stay exactly as they are. See `warrener.sdk.fingerprints`.
+recognizes the finished calls of its runs only while they stay exactly as they are. See
+`warrener.sdk.workflow_function.fingerprints`.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ from warrener.packaging.module_names import (
     list_nodes,
     list_parameters,
 )
-from warrener.sdk.path_marks import ANY_MARK, PACKAGE, PARAMETER, UNKNOWN, mark_parameter
+from warrener.sdk.watching.path_marks import ANY_MARK, PACKAGE, PARAMETER, UNKNOWN, mark_parameter
 
 _JOINING_CALLS = frozenset({"Path", "PurePath", "abspath", "realpath", "normpath", "fspath", "as_file", "expanduser"})
 _SAME_PATH_METHODS = frozenset({"resolve", "absolute", "as_posix", "expanduser"})

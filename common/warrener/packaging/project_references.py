@@ -1,7 +1,8 @@
 """Finds the paths that each piece of a package's code may give to a compiled library or to another program.
 
 Unlike the data files of a package, the files of a project are not known in advance. So these patterns keep marks for
-the variables and the parameters in them, and `warrener.sdk.named_files` fills those in when a call is made.
+the variables and the parameters in them, and `warrener.sdk.workflow_function.named_files` fills those in when a call is
+made.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from warrener.packaging.path_patterns import (
     Use,
     get_assigned_name,
 )
-from warrener.sdk import path_marks
-from warrener.sdk.path_marks import PACKAGE, PARAMETER, STEP, UNKNOWN, VARIABLE, mark_step, mark_variable
+from warrener.sdk.watching import path_marks
+from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, STEP, UNKNOWN, VARIABLE, mark_step, mark_variable
 
 _READERS = re.compile(r"(?i)(read|scan|load|open_|from_|import_).*|.*(read|reader|dataset)|sql|execute|query")
 _UNWATCHED_STANDARD_CALLS = re.compile(
@@ -38,7 +39,7 @@ _USES = {
 
 
 class ProjectReference(NamedTuple):
-    """Says that a top-level statement or a function, the `owner`, uses a path as one of `warrener.sdk.path_marks`.
+    """Says that a top-level statement or a function, the `owner`, uses a path as `path_marks` defines it.
 
     With `has_parameters`, the owner is a top-level function, and the pattern depends on its arguments.
     """

@@ -1,6 +1,7 @@
 """Builds the definition of a Python workflow from its signature and its decorator, without calling the function.
 
-The definition has a single task, the driver, which executes the function on a worker. See `warrener.sdk.driver`.
+The definition has a single task, the driver, which executes the function on a worker. See
+`warrener.sdk.workflow_function.driver`.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.validation_messages import (
+from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     find_non_json,
@@ -29,10 +30,10 @@ from warrener.core.validation_messages import (
     format_problems,
     suggest_name,
 )
-from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.project_environment import find_project_python
 from warrener.fs.python_projects import find_project_root
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.packaging.code_versions import find_changed_modules
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.python_parameters import (
@@ -42,17 +43,17 @@ from warrener.packaging.python_parameters import (
 )
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
-from warrener.sdk.caller_state import Baseline, Caller, ImportValues
+from warrener.sdk.caller.random_streams import draw_seeds
+from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.conversion import describe_type, get_module_name
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import STATE_ARGUMENT, TAG, VALUE, SerializationError
-from warrener.sdk.job import COMMAND_LINE_FILE
-from warrener.sdk.parameter_types import get_main_type
-from warrener.sdk.random_streams import draw_seeds
-from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.storage import ConstantStore, build_reference
-from warrener.sdk.task_fields import (
+from warrener.sdk.task_process.job import COMMAND_LINE_FILE
+from warrener.sdk.values.parameter_types import get_main_type
+from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.workflow_function.driver import DRIVER_TASK
+from warrener.sdk.workflow_function.task_fields import (
     ENVIRONMENT_OPTIONS,
     FieldBuilder,
     apply_defaults,
@@ -149,7 +150,7 @@ class PythonDefinition:
 
 
 class CallerOptions(NamedTuple):
-    """How a workflow gets the state of the program that has it. See `warrener.sdk.caller_state`.
+    """How a workflow gets the state of the program that has it. See `warrener.sdk.caller.state`.
 
     Attributes:
         key: Encrypts the state.

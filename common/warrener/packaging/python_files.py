@@ -14,7 +14,7 @@ from typing import Any
 from warrener import describe_hidden_module
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.gc_tuning import begin_user_imports
-from warrener.core.validation_messages import suggest_name
+from warrener.formats.validation_messages import suggest_name
 from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment, find_project_python
 from warrener.fs.python_projects import find_project_root
 from warrener.packaging.user_code import convert_user_error, is_user_file

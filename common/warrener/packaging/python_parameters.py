@@ -22,14 +22,14 @@ from types import NoneType
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import ValidationProblem
 from warrener.packaging.user_code import locate_function
 from warrener.sdk.conversion import convert, describe_type, get_field_types
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.parameter_types import declare_inside, declare_type, get_main_type, list_alternatives
-from warrener.sdk.serialization import to_plain_json
-from warrener.sdk.signatures import read_annotations, read_signature
+from warrener.sdk.introspection.signatures import read_annotations, read_signature
+from warrener.sdk.values.parameter_types import declare_inside, declare_type, get_main_type, list_alternatives
+from warrener.sdk.values.serialization import to_plain_json
 from warrener.workflows.spec.params import parse_params
 
 

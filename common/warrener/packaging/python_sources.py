@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import Entry
+from warrener.formats.json_utils import Json
 from warrener.fs.python_imports import parse_source
-from warrener.sdk.file_access import is_declared
-from warrener.sdk.task_fields import iter_fields
+from warrener.sdk.watching.file_access import is_declared
+from warrener.sdk.workflow_function.task_fields import iter_fields
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.sources import list_sources
 from warrener.workflows.spec.directory import to_wildcards

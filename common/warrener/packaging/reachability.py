@@ -1,4 +1,4 @@
-"""Builds the `warrener.sdk.code_graph` of a package from its source.
+"""Builds the `warrener.sdk.watching.code_graph` of a package from its source.
 
 A statement leads to the statements that bind the global names which it uses, in whichever local module they are. A
 class is one statement, with all of its methods. Importing a module leads to its *effects*: the statements that are not
@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.fs.python_imports import LocalModule, list_with_parents
 from warrener.packaging.data_references import DataFile, DataReferences
 from warrener.packaging.inert_statements import INERT_MODULES, InertStatements
@@ -46,7 +46,7 @@ from warrener.packaging.module_names import (
 )
 from warrener.packaging.path_patterns import Use
 from warrener.packaging.project_references import ProjectReferences
-from warrener.sdk import code_graph
+from warrener.sdk.watching import code_graph
 
 _OWN_MODULE_LOOKUPS = frozenset({"builtins.globals", "builtins.eval"})
 _NAMESPACE_LOOKUPS = frozenset({"builtins.locals", "builtins.vars", "builtins.dir"})
@@ -67,7 +67,7 @@ _TASK_DECORATORS = ("task", "workflow")
 
 @dataclass(eq=False)
 class _Node:
-    """A `warrener.sdk.code_graph.Node` that is being built."""
+    """A `warrener.sdk.watching.code_graph.Node` that is being built."""
 
     file: str = ""
     name: str = ""

@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.digests import DigestCache
 from warrener.files.manifest import (
@@ -33,6 +32,7 @@ from warrener.files.manifest import (
     is_selected,
     iter_parents,
 )
+from warrener.formats.json_utils import Json
 from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
 

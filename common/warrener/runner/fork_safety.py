@@ -29,7 +29,8 @@ from warrener.core.system.memory import list_shared_mappings
 from warrener.core.system.process_settings import get_umask, read_inherited_settings
 from warrener.core.system.processes import list_descendants, list_thread_names
 from warrener.runner.processes import redirect_to_null
-from warrener.sdk.audit_events import (
+from warrener.sdk.task_process.finalization import run_exit_handlers
+from warrener.sdk.watching.audit_events import (
     CHANGE_EVENTS,
     CONNECTION_EVENTS,
     FILE_EVENTS,
@@ -40,8 +41,7 @@ from warrener.sdk.audit_events import (
     unsubscribe,
     unwatched,
 )
-from warrener.sdk.finalization import run_exit_handlers
-from warrener.sdk.journal import READ
+from warrener.sdk.watching.journal import READ
 
 _HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
 """Threads for which nothing waits. They return free memory, and remove the temporary files of dead processes."""

@@ -39,12 +39,12 @@ from warrener.runner.job import JobRunner
 from warrener.runner.processes import HANDLED_SIGNALS, IGNORED_SIGNALS, notify_worker, redirect_to_null, send_signal
 from warrener.runner.protocol import IMPORT, READY
 from warrener.sdk import job_main
-from warrener.sdk.audit_events import unwatched
-from warrener.sdk.finalization import finalize, freeze_process
-from warrener.sdk.job import FunctionCall
-from warrener.sdk.random_streams import GlobalGenerators, list_library_generators
-from warrener.sdk.side_effects import is_user_code
-from warrener.sdk.user_modules import is_user_module
+from warrener.sdk.caller.random_streams import GlobalGenerators, list_library_generators
+from warrener.sdk.introspection.user_modules import is_user_module
+from warrener.sdk.task_process.finalization import finalize, freeze_process
+from warrener.sdk.task_process.job import FunctionCall
+from warrener.sdk.watching.audit_events import unwatched
+from warrener.sdk.watching.side_effects import is_user_code
 
 _IDLE_TIMEOUT_S = 60.0
 _EXIT_TIMEOUT_S = 10
@@ -56,13 +56,13 @@ _JOB_MODULES = (
     "hmac",
     "sqlite3",
     "traceback",
-    "warrener.sdk.caller_state",
-    "warrener.sdk.changed_arguments",
+    "warrener.sdk.caller.state",
+    "warrener.sdk.values.changed_arguments",
     "warrener.sdk.decorators",
     "warrener.sdk.exceptions",
-    "warrener.sdk.job_effects",
-    "warrener.sdk.previews",
-    "warrener.sdk.task_logging",
+    "warrener.sdk.task_process.job_effects",
+    "warrener.sdk.values.previews",
+    "warrener.sdk.caller.task_logging",
 )
 """What every job would otherwise import for itself."""
 _UNCHANGING_DIRS = (sys.prefix + "/", sys.base_prefix + "/", "/proc/", "/sys/", "/dev/")

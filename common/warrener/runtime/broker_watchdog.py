@@ -24,8 +24,8 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import BrokerUnavailableError
-from warrener.core.ids import new_token
 from warrener.membership.base import ClusterMembership
+from warrener.model.ids import new_token
 from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import export_metrics

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from warrener.messages.heartbeats import DiskReport
-from warrener.scheduling.alerts import to_single_line
+from warrener.model.alerts import to_single_line
 
 _INTERVAL_S = 15.0
 _MAX_TEXT_CHARS = 150

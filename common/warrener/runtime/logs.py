@@ -8,7 +8,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from warrener.core.redaction import redact_passwords
+from warrener.formats.redaction import redact_passwords
 
 _OWN_LOGGERS = ("warrener", "warrener_services", "warrener_plugins")
 _NOISY_LOGGERS = (

@@ -24,12 +24,12 @@ from warrener.broker.topology import (
 )
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
-from warrener.core.ids import new_token
-from warrener.core.pools import DEFAULT_POOL, parse_pool_user
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.events import AlertMessage
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
-from warrener.scheduling.alerts import Alert
+from warrener.model.alerts import Alert
+from warrener.model.ids import new_token
+from warrener.model.pools import DEFAULT_POOL, parse_pool_user
 
 B = TypeVar("B", bound=MessageBody)
 

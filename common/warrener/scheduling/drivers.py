@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from warrener.scheduling.placement.resources import ResourceVector
+from warrener.model.resources import ResourceVector
 
 DEFAULT_DRIVER_MEMORY_MIB = 128
 """What a function counts for unless it declares `memory`. That is enough to import pandas."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from enum import IntFlag, StrEnum
 from typing import NamedTuple
 
-from warrener.core.task_states import TaskState
+from warrener.model.task_states import TaskState
 
 
 class DependencyVerdict(IntFlag):

@@ -15,8 +15,8 @@ from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from warrener.core.durations import format_duration_literal, parse_duration
-from warrener.core.validation_messages import suggest_name
+from warrener.formats.durations import format_duration_literal, parse_duration
+from warrener.formats.validation_messages import suggest_name
 
 LIMIT_NAME_PATTERN = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._:-]{0,62}[A-Za-z0-9])?")
 LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")

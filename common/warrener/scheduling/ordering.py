@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 
 AGEING_INTERVAL = timedelta(minutes=10)
 """The waiting time after which a task is raised by one priority level."""
@@ -52,7 +52,7 @@ class TaskSortKey(NamedTuple):
     queued_at: datetime
     minus_path_s: float
     ready_at: datetime
-    run_creation_key: str  # See `warrener.core.ids.get_creation_key`.
+    run_creation_key: str  # See `warrener.model.ids.get_creation_key`.
     n: int
 
 

@@ -24,15 +24,15 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.duration_fields import (
+from warrener.core.errors import FailureCause
+from warrener.formats.duration_fields import (
     Duration,
     PositiveDuration,
 )
-from warrener.core.durations import MAX_DURATION, parse_duration
-from warrener.core.errors import FailureCause
-from warrener.core.sizes import SIZE_REGEX, parse_size
-from warrener.core.validation_messages import format_name, suggest_name
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel
+from warrener.formats.durations import MAX_DURATION, parse_duration
+from warrener.formats.sizes import SIZE_REGEX, parse_size
+from warrener.formats.validation_messages import format_name, suggest_name
+from warrener.formats.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel
 
 if TYPE_CHECKING:
     from random import Random

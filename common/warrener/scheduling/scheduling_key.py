@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_queues import TaskQueue
+from warrener.model.resources import ONE_SLOT, ResourceVector
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_queues import TaskQueue
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
 
 class SchedulingKey(NamedTuple):

@@ -12,9 +12,9 @@ from typing import Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from warrener.core.duration_fields import PositiveDuration
-from warrener.core.field_types import Seconds
-from warrener.core.json_utils import dump_json
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.field_types import Seconds
+from warrener.formats.json_utils import dump_json
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
 

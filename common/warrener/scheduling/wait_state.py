@@ -21,8 +21,8 @@ from functools import cached_property, lru_cache
 
 from pydantic import TypeAdapter
 
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
+from warrener.model.ids import TaskRef
 from warrener.scheduling.drivers import ReplayReason
 
 CHECKING_CACHE = "checking the cache"
@@ -77,7 +77,9 @@ class ExaminedInputs:
 
 @dataclass(frozen=True, slots=True)
 class CacheMiss:
-    """The decision that a cached task computes its result. `warrener.cache.resolve` explains the keys.
+    """The decision that a cached task computes its result.
+
+    `warrener_services.control_plane.cache.resolve` explains the keys.
 
     Attributes:
         work_key: The `digest` of its `WorkKey`.

@@ -1,4 +1,14 @@
-"""Workflows as plain Python: the decorators, the serialization of values, and the entry point of function jobs.
+"""Workflows as plain Python.
 
 Workers copy this package to wherever a function runs, so its modules import only the standard library.
+
+caller/             in the process that makes a call
+workflow_function/  in the process of a workflow function
+task_process/       in the process of a task
+watching/           in both of these
+values/             wherever a value is stored or loaded
+introspection/      everywhere
+
+The modules at this level are the public API, the entry points, and those whose paths stand in stored pickles. None of
+them may move.
 """

@@ -8,11 +8,11 @@ from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from warrener.sdk import members
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.signatures import read_annotations
-from warrener.sdk.user_modules import is_user_module
+from warrener.sdk.introspection import members
+from warrener.sdk.introspection.signatures import read_annotations
+from warrener.sdk.introspection.user_modules import is_user_module
 
 NOTEBOOK = "__main__"
 """The name of a module that no job can import."""

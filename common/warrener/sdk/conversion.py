@@ -13,7 +13,7 @@ import sys
 from typing import Any
 
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.signatures import read_annotations
+from warrener.sdk.introspection.signatures import read_annotations
 
 _GENERIC_NAMES = {
     **dict.fromkeys(("list", "Sequence", "MutableSequence", "Iterable", "Collection"), "list"),

@@ -9,7 +9,8 @@
             load(day, rows)
 
 A workflow means what the same code means without its decorators. Its function runs on a worker, and each call of a task
-becomes a task of the run, whose value or exception it gets. `warrener.sdk.driver` explains how that survives crashes.
+becomes a task of the run, whose value or exception it gets. `warrener.sdk.workflow_function.driver` explains how that
+survives crashes.
 
 Every function job imports this module, also on hosts where Warrener is not installed, so it uses only the standard
 library.
@@ -25,14 +26,14 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from warrener.sdk.futures import Future, Request, find_runner, get_runner, load_launcher
+from warrener.sdk.introspection.signatures import read_signature
 from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
-from warrener.sdk.signatures import read_signature
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
     from typing import ParamSpec, Self, Unpack
 
-    from warrener.sdk.caller_state import Baseline
+    from warrener.sdk.caller.state import Baseline
     from warrener.sdk.futures import FutureList, Runner
     from warrener.sdk.options import Files
 
@@ -399,7 +400,7 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
         raise _build_error(f"{function.__name__} is a generator, which cannot be a workflow; return a list instead")
     decorated: WorkflowFunction[..., Any] = WorkflowFunction(function, options)
     if "WARRENER_TASK" not in os.environ:  # A run can then tell what the program has changed since its imports.
-        decorated.baseline = import_module("warrener.sdk.caller_state").record_baseline(function.__module__)
+        decorated.baseline = import_module("warrener.sdk.caller.state").record_baseline(function.__module__)
     return decorated
 
 

@@ -35,13 +35,13 @@ FUNCTION_ARGUMENT = "__function__"
 """The hidden argument that has the function itself, if that cannot be imported and is not in the code package."""
 VARIABLES_ARGUMENT = "__variables__"
 STATE_ARGUMENT = "__state__"
-"""See `warrener.sdk.caller_state`."""
+"""See `warrener.sdk.caller.state`."""
 PLAIN_DIGEST = "plain"
 """The entry of a reference to an encrypted pickle that has the digest of its plain form."""
 CHANGED_ARGUMENTS = "changed"
 """The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
 CODE_ARGUMENT = "__code__"
-"""See `warrener.sdk.fingerprints`."""
+"""See `warrener.sdk.workflow_function.fingerprints`."""
 POSITIONAL_ARGUMENT = "*"
 """The argument of a call by name that has its positional arguments, which only the worker can name."""
 HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, CODE_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
@@ -105,7 +105,7 @@ def drop_hidden_arguments(kwargs: Any) -> Any:
 
 
 def get_named_files(kwargs: Any) -> dict[str, list[str]]:
-    """Return what `warrener.sdk.named_files` has put into the encoded arguments of a function job."""
+    """Return what `warrener.sdk.workflow_function.named_files` has put into the encoded arguments of a function job."""
     found = kwargs
     for name in (CODE_ARGUMENT, VALUE, "files"):
         found = found.get(name) if isinstance(found, dict) else None
@@ -149,7 +149,7 @@ def is_pickled_output(text: str | None) -> bool:
 
 
 def strip_previews(node: Any) -> Any:
-    """Return an encoded value without what `warrener.sdk.previews` has added."""
+    """Return an encoded value without what `warrener.sdk.values.previews` has added."""
     if isinstance(node, list):
         return [strip_previews(item) for item in node]
     if not isinstance(node, dict) or (tag := get_tag(node)) == "data":

@@ -21,7 +21,7 @@ from typing import Any
 from warrener.sdk import pickling
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, TAG, VALUE, iter_secret_variants
-from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 
 CLASSES_BY_CAUSE: dict[str, type[BaseException]] = {
     "exit": subprocess.CalledProcessError,

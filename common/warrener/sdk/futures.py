@@ -1,7 +1,8 @@
 """What a workflow function uses besides its tasks: futures, durable waits, and the facts about its run.
 
-Everything here goes through the `Runner` of the current context. On a worker, that is a `warrener.sdk.driver.Driver`.
-Anywhere else, it is a `DirectRunner`, which does the work at once in this process.
+Everything here goes through the `Runner` of the current context. On a worker, that is a
+`warrener.sdk.workflow_function.driver.Driver`. Anywhere else, it is a `DirectRunner`, which does the work at once in
+this process.
 """
 
 from __future__ import annotations
@@ -294,7 +295,7 @@ def approve(question: str, *, fields: Any = None, timeout: Duration | None = Non
         Without `fields`, whether they have approved. With `fields`, their values as an instance of the dataclass or
         as a dictionary, or None after a rejection.
     """
-    form = None if fields is None else import_module("warrener.sdk.parameter_types").ApprovalFields(fields)
+    form = None if fields is None else import_module("warrener.sdk.values.parameter_types").ApprovalFields(fields)
     wait = {"question": question, "fields": None if form is None else form.declare()}
     output = _wait("approve", {"approve": {"timeout": timeout}, "wait": wait})
     if form is None:

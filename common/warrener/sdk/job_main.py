@@ -7,7 +7,7 @@ import os
 import sys
 from typing import Any
 
-from warrener.sdk.job import CALL_ENV_PREFIX, FunctionCall, is_executor_call, write_answer
+from warrener.sdk.task_process.job import CALL_ENV_PREFIX, FunctionCall, is_executor_call, write_answer
 
 
 def take_request() -> dict[str, Any]:
@@ -22,7 +22,7 @@ def take_request() -> dict[str, Any]:
 def main(imported: FunctionCall | None = None) -> None:
     """Run the call that the environment describes, and exit. See `FunctionCall.run` for `imported`."""
     if imported is None and sys.argv[1:2] == ["worker"]:
-        from warrener.sdk import worker_process
+        from warrener.sdk.task_process import worker_process
 
         worker_process.main()
     output = os.environ["WARRENER_OUTPUT"]
@@ -31,7 +31,7 @@ def main(imported: FunctionCall | None = None) -> None:
     call = FunctionCall(request)
     try:
         if request.get("is_workflow_function"):
-            from warrener.sdk.driver_process import DriverProcess
+            from warrener.sdk.workflow_function.driver_process import DriverProcess
 
             DriverProcess(call, request).run()
         answer = call.run(imported)

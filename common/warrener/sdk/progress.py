@@ -25,7 +25,7 @@ def progress(fraction: float | None = None, message: str = "") -> None:
         call.report_progress(fraction, str(message))
     elif path := os.environ.get("WARRENER_PROGRESS"):
         line = format_progress_line(fraction, " ".join(str(message)[:1_000].split()))
-        with open(path, "a", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - pathlib is slow to import
+        with open(path, "a", encoding="utf-8", errors="replace") as file:
             file.write(f"{line}\n")
 
 

@@ -1,8 +1,8 @@
-"""Finds, compares, pickles and assigns the variables of the user's modules. `warrener.sdk.caller_state` says why.
+"""Finds, compares, pickles and assigns the variables of the user's modules. `warrener.sdk.caller.state` says why.
 
 A variable has a *name* such as `flow:LIMIT`. The members of a class or a function are variables too, as in
 `flow:Settings.limit`. So are those of a dictionary or an object that cannot be pickled as a whole. See
-`warrener.sdk.members`.
+`warrener.sdk.introspection.members`.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ from importlib import import_module
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import lazy_imports, members, pickling
+from warrener.sdk import pickling
 from warrener.sdk.code_references import NOTEBOOK, find_import_name, reduce_code, unwrap
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.introspection import lazy_imports, members
+from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
-from warrener.sdk.user_modules import is_user_module
 
 _MAX_PART_DEPTH = 4
 _SCALARS = (type(None), bool, int, float, complex, str, bytes)

@@ -21,7 +21,6 @@ from typing import Any
 
 import structlog
 
-from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system.host import BOOT_ID
 from warrener.core.system.processes import has_working_dir
 from warrener.fs.safe_io import (
@@ -31,6 +30,7 @@ from warrener.fs.safe_io import (
     write_atomically,
 )
 from warrener.fs.tree_removal import remove_tree
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.attempt_creation import (
     compute_process_marker,
     get_output_path,

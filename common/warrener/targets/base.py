@@ -25,7 +25,7 @@ from pathlib import PurePath
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, RunId
+from warrener.model.ids import DEFAULT_PROJECT, AttemptRef, RunId
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """The default timeout of a job's `after` command."""

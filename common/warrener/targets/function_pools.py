@@ -12,8 +12,8 @@ from typing import NamedTuple, TypeVar
 
 import structlog
 
-from warrener.core.ids import RunId
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
+from warrener.model.ids import RunId
 from warrener.runner.protocol import ATTEMPT_VARIABLES, IMPORT, READY
 from warrener.targets.base import Job, SharedImport
 from warrener.targets.runner_pool import RunnerPool, has_exited, receive_reply

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
-from warrener.core.sizes import format_size
 from warrener.core.system.files import open_input_pipe
 from warrener.core.system.host import count_cpus
+from warrener.formats.sizes import format_size
 
 INHERITED_ENV_VARS: Final = (
     *("PATH", "HOME", "LANG", "TMPDIR", "MODULEPATH", "MODULESHOME", "XDG_RUNTIME_DIR"),

@@ -33,10 +33,10 @@ import structlog
 
 from warrener.core.concurrency import Batcher
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
 from warrener.fs.cancellation import call_within
 from warrener.fs.tree_removal import remove_trees
+from warrener.model.ids import AttemptRef, RunId
 from warrener.runner.protocol import DECLINED, DONE, NO_ATTEMPT, encode_request
 from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk

@@ -18,14 +18,14 @@ from pydantic import BaseModel, ConfigDict
 
 from warrener.config.settings import Settings
 from warrener.core.closeable import AsyncCloseable
-from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.ids import AttemptRef, WorkerName
 from warrener.files.base import JobHost, OtherSites, WaitReporter
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
+from warrener.formats.control_characters import shorten_reason
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, WorkerName
 from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups

@@ -7,7 +7,7 @@ import codecs
 import re
 from collections.abc import Iterable, Sequence
 
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, iter_secret_variants, strip_previews
 
 SECRET_IN_RESULT_MESSAGE = (

@@ -29,9 +29,9 @@ from typing import Any, Literal, TypeAlias, TypeVar
 
 import structlog
 
-from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import ClaimRejection, Dispatch, StopAttemptCommand
+from warrener.model.ids import AttemptRef, TaskRef
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.crash_points import crash_point
 from warrener.worker import results
 from warrener.worker.attempt_runner import AttemptRunner, discard_log

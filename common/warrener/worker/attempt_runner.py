@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.system.host import get_uptime_s
 from warrener.core.system.supervision import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.formats.json_utils import Json
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, TaskExecutor

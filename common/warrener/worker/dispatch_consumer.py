@@ -19,12 +19,12 @@ from warrener.broker.topology import CLAIM_HEADER
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError
-from warrener.core.ids import get_run_shard
-from warrener.core.pools import qualify_name
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import decode
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.model.ids import get_run_shard
+from warrener.model.pools import qualify_name
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.instance_context import WorkerInstanceContext

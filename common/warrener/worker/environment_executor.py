@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.scheduling.placement.resources import get_cache_keys
+from warrener.formats.control_characters import shorten_reason
+from warrener.formats.json_utils import Json, dump_json
+from warrener.model.resources import get_cache_keys
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.targets.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.targets.environments.host import AgentCall, EnvironmentHost, build_failure

@@ -24,13 +24,11 @@ from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
 from pydantic import BaseModel, ValidationError
 
 from warrener.config.settings import Settings
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, InstanceId
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import format_error_detail
 from warrener.files.base import LoggedWait, TargetOutage
+from warrener.formats.control_characters import shorten_reason
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_error_detail
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import InputDigests, TaskFiles
@@ -41,8 +39,10 @@ from warrener.messages.usage_and_progress import (
     ResourceUsage,
     TargetJobReport,
 )
+from warrener.model.attempt_progress import AttemptProgressSample
+from warrener.model.ids import AttemptRef, InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.plugins import PluginGroup
-from warrener.scheduling.attempt_progress import AttemptProgressSample
 
 S = TypeVar("S", bound=BaseModel)
 

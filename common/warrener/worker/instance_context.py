@@ -20,10 +20,10 @@ from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.concurrency import RECANCEL_INTERVAL_S
 from warrener.core.errors import BrokerUnavailableError, UnroutableError
-from warrener.core.ids import new_token
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.signing import DispatchVerifier
+from warrener.model.ids import new_token
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.models import WorkerIdentity

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from warrener.core.task_queues import get_kind_queues, remove_account
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.task_queues import get_kind_queues, remove_account
 from warrener.runtime.metrics import Metric, Sample
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.slots import SlotAllocator

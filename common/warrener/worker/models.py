@@ -10,16 +10,16 @@ from datetime import datetime
 from typing import Literal, NamedTuple
 
 from warrener.broker.base import BrokerDelivery, QueueSubscription
-from warrener.core import task_queues
-from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.pools import get_worker_pool
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection, Dispatch, RunSite
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
 from warrener.messages.usage_and_progress import ProgressReport
-from warrener.scheduling.attempt_progress import AttemptProgressSample
+from warrener.model import task_queues
+from warrener.model.attempt_progress import AttemptProgressSample
+from warrener.model.ids import AttemptRef, InstanceId, WorkerName
+from warrener.model.pools import get_worker_pool
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
 

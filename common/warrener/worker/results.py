@@ -13,11 +13,9 @@ from pathlib import Path
 from pydantic_core import from_json
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.field_types import MAX_INT32, sanitize_for_storage
-from warrener.core.ids import AttemptRef
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.files.base import MissingContentError
+from warrener.formats.field_types import MAX_INT32, sanitize_for_storage
+from warrener.formats.json_utils import Json
 from warrener.messages.files import MAX_MISSING_TASKS, InputDigests, TaskFiles
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import (
@@ -26,6 +24,8 @@ from warrener.messages.usage_and_progress import (
     TargetJobReport,
     estimate_status_bytes,
 )
+from warrener.model.ids import AttemptRef
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 
 MAX_MESSAGE_CHARS = 16_000
 _MAX_TRACEBACK_BYTES = 4096

@@ -11,11 +11,11 @@ import structlog
 from warrener.broker.base import BrokerDelivery
 from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.errors import InvalidMessageError, InvalidSettingsError
-from warrener.core.ids import NO_ATTEMPT
-from warrener.core.task_kinds import TaskKind
 from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
+from warrener.model.ids import NO_ATTEMPT
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
 from warrener.worker.attempt_manager import STOP_ATTEMPTS_TIMEOUT_S, AttemptManager

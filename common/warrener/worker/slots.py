@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from warrener.broker.base import MAX_PRIORITY
 from warrener.messages.dispatches import Dispatch
-from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
+from warrener.model.resources import ResourceVector, get_required_resources
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 
 

@@ -27,11 +27,11 @@ from pydantic import Field, ValidationError
 from warrener.core.clock import Clock
 from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import FencedError
-from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
-from warrener.core.ids import InstanceId
 from warrener.core.system.host import get_pid_namespace
+from warrener.formats.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.messages.base import MessageModel
 from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedWorkerInstance
+from warrener.model.ids import InstanceId
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
 from warrener.worker.persistence.spool import WorkerStorage

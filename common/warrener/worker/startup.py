@@ -19,9 +19,6 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings, SiteSettings, WorkerSettings
 from warrener.core.clock import SystemClock
 from warrener.core.errors import MembershipUnavailableError
-from warrener.core.ids import WorkerName, new_instance_id
-from warrener.core.pools import qualify_worker
-from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_format import mark_site_format
 from warrener.fs.site_layout import SiteLayout
@@ -29,12 +26,15 @@ from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
+from warrener.model.ids import WorkerName, new_instance_id
+from warrener.model.pools import qualify_worker
+from warrener.model.resources import MIB
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.disks import watch_disks
 from warrener.runtime.messaging import get_login_pool
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
-from warrener.scheduling.placement.resources import MIB
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from cachetools import LRUCache
 
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
 from warrener.files.base import Storage, wait_reporter
+from warrener.formats.control_characters import shorten_reason
+from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.threads import run_in_thread
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt

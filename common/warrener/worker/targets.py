@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from warrener.config.settings import Settings
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.provider import TARGET_PROVIDERS, TargetProvider
 from warrener.worker.startup import get_worker_name
 

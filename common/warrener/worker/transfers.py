@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.core.system.host import get_uptime_s
 from warrener.files.transfers.base import TransferOwner
 from warrener.fs.threads import run_in_thread
+from warrener.model.ids import AttemptRef
 from warrener.worker.executor import AssignedAttempt
 
 log = structlog.get_logger("warrener.worker")

@@ -12,6 +12,4 @@ templates/            compiles and evaluates `{{ … }}` templates
 planning/             validates the task graph, and builds the plan of a run
 scheduling_policy.py  the scheduling policy that administrators define
 targets_config.py     the targets and programs that administrators define
-target_plans.py       applies those to the jobs of a plan
-worker_matching.py    matches the requirements of tasks against workers
 """

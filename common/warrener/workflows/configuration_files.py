@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.param_layers import as_replacement, drop_markers, merge_params
 from warrener.workflows.param_values import ValueReader

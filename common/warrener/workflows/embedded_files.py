@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from warrener.core.errors import ConflictError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
 
 EMBEDDED_FILES_FIELD = "embedded_files"

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
 from warrener.workflows.spec.globs import is_glob
 from warrener.workflows.spec.params import fill_defaults, find_missing_params, parse_params, validate_templated_layer
 from warrener.workflows.templates import TEMPLATE_OPEN

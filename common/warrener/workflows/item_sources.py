@@ -26,13 +26,13 @@ from cachetools import TTLCache
 
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected, is_user_table
 from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.files.workspace import format_names
+from warrener.formats.json_utils import Json
 from warrener.fs.project_roots import current_project
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
@@ -329,9 +329,9 @@ async def list_remote_glob_items(
 
     A glob inside the workflow's directory is also left to `list_glob_items`, which raises the same errors.
     """
-    from warrener.core.ids import DEFAULT_PROJECT
     from warrener.files.base import wait_reporter
     from warrener.files.relay import RelayedStore, list_hosts
+    from warrener.model.ids import DEFAULT_PROJECT
 
     if not spec.pattern.startswith("/") or spec.pattern.startswith(f"{spec.directory}/"):
         return None

@@ -54,7 +54,7 @@ from warrener.files.workspace import iter_project_files
 from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
-from warrener.sdk.path_marks import PASS, READ
+from warrener.sdk.watching.path_marks import PASS, READ
 from warrener.workflows.command_words import (
     CommandWord,
     list_argument_words,
@@ -275,7 +275,7 @@ class SourceReader:
         return []
 
     def list_used(self, pattern: str, directory: Path) -> Iterator[Entry]:
-        """Yield the readable files for a path or a pattern of `warrener.sdk.named_files`, with digests."""
+        """Yield the readable files for a path or a pattern that a function's code names, with digests."""
         name = pattern.rstrip("/")
         is_literal = self.find(_join(directory, name)) is not None
         for match in [name] if is_literal else glob.iglob(name, root_dir=directory, recursive=True):

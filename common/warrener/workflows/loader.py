@@ -23,15 +23,15 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_DEPTH,
     JsonPath,
     ValidationProblem,
     format_problems,
     sort_problems,
 )
-from warrener.core.yaml_shorthands import ensure_list
+from warrener.formats.yaml_shorthands import ensure_list
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.workflows.embedded_files import EMBEDDED_FILES_FIELD, RecordingFileReader
 from warrener.workflows.param_values import ValueReader

@@ -21,7 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
 from warrener.targets.packages import normalize_name

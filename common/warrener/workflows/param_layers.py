@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Final
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import MAX_DEPTH
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import MAX_DEPTH
 
 REPLACE_KEY: Final = "_replace"
 

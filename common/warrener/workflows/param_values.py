@@ -23,8 +23,8 @@ from datetime import date, datetime
 from typing import NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
     ValidationProblem,

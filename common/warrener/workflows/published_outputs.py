@@ -24,7 +24,7 @@ from warrener.files.manifest import (
 )
 from warrener.files.output_units import Lineage
 from warrener.files.workspace import format_names
-from warrener.sdk.file_access import list_file_versions
+from warrener.sdk.watching.file_access import list_file_versions
 from warrener.workflows.job_inputs import match_source_paths
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 

@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import R_SUFFIXES
+from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import open_regular_file
 from warrener.workflows.command_words import list_sourced_words
 from warrener.workflows.script_uses import ScriptRequest, ScriptScanner

@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
 from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
 from warrener.workflows.templates import TEMPLATE_OPEN

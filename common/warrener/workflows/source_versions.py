@@ -40,7 +40,7 @@ from warrener.files.manifest import (
     iter_stems,
 )
 from warrener.fs.safe_io import open_resolved_fd
-from warrener.sdk.journal import Journal, append_lines
+from warrener.sdk.watching.journal import Journal, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec
 
 

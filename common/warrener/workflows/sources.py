@@ -22,13 +22,13 @@ from urllib.parse import unquote
 from pydantic import ValidationError
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
-from warrener.core.yaml_shorthands import ensure_list
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.files.manifest import Entry, FileView, has_overlap
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
+from warrener.formats.yaml_shorthands import ensure_list
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.command_words import CommandWord
 from warrener.workflows.item_sources import (

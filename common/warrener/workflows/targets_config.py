@@ -30,12 +30,10 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, model_validator
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import is_valid_name
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_queues import LOCAL_TARGET, is_target_name
-from warrener.core.validation_messages import (
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     describe_value,
@@ -45,6 +43,8 @@ from warrener.core.validation_messages import (
     format_problems,
     sort_problems,
 )
+from warrener.model.ids import is_valid_name
+from warrener.model.task_queues import LOCAL_TARGET, is_target_name
 from warrener.plugins import PluginError
 from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.spec.base import (

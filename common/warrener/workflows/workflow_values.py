@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import JsonPath
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.param_values import ListFacts, ValueReader, describe_list, find_label, is_typed_key
 from warrener.workflows.spec.params import OTHER_FIELDS, ParamSpec, parse_params, parse_workflow_params

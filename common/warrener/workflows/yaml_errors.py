@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from warrener.core.validation_messages import MAX_DEPTH
+from warrener.formats.validation_messages import MAX_DEPTH
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
 _COLON_IN_VALUE_PATTERN = re.compile(r"""[ -]*(?P<key>[\w.-]{1,100}): +[^\s"'{\[].*:(?:\s|$)""")

@@ -20,8 +20,8 @@ from typing import Any
 import yaml
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_DEPTH,
     JsonPath,
     format_path,

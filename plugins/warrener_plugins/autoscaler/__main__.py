@@ -11,7 +11,7 @@ from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import new_token
+from warrener.model.ids import new_token
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service

@@ -12,20 +12,20 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 
 from warrener.config.base import OptionalPath
 from warrener.config.settings import Settings
-from warrener.core.duration_fields import Duration, PositiveDuration
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
-from warrener.core.ids import is_valid_name
-from warrener.core.pools import (
-    DEFAULT_POOL,
-    POOL_NAME_PATTERN,
-)
-from warrener.core.task_kinds import SERVICE_BY_KIND
-from warrener.core.validation_messages import (
+from warrener.formats.duration_fields import Duration, PositiveDuration
+from warrener.formats.validation_messages import (
     ValidationProblem,
     convert_validation_error,
     format_problems,
 )
-from warrener.core.yaml_shorthands import ensure_list
+from warrener.formats.yaml_shorthands import ensure_list
+from warrener.model.ids import is_valid_name
+from warrener.model.pools import (
+    DEFAULT_POOL,
+    POOL_NAME_PATTERN,
+)
+from warrener.model.task_kinds import SERVICE_BY_KIND
 from warrener.workflows.yaml_reader import build_locator, parse_yaml, read_source_file
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 

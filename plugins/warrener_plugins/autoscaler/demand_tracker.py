@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from warrener.api.admin import WorkerView
-from warrener.core.pools import (
+from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_TTL
+from warrener.model.pools import (
     DEFAULT_POOL,
     split_name,
 )
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_kind_queues
-from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
-from warrener.messages.heartbeats import HEARTBEAT_TTL
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_kind_queues
 from warrener_plugins.autoscaler.drivers.base import ScalingGroupMembers
 from warrener_plugins.autoscaler.policy import ScalingGroupLoad
 

@@ -27,16 +27,16 @@ from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, WarrenerError
-from warrener.core.ids import new_token
-from warrener.core.pools import (
-    get_pool_queue,
-)
 from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import new_token
+from warrener.model.pools import (
+    get_pool_queue,
+)
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
 from warrener.runtime.metrics import Sample
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_plugins.autoscaler.config import AutoscalerConfig, ScalingGroupConfig
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
 from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupDriver, ScalingGroupMembers

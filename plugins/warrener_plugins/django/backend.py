@@ -15,8 +15,9 @@ from django.utils import timezone
 
 from warrener.client.sync_client import Call, get_shared_client
 from warrener.core.errors import NotFoundError, TaskFailedError
-from warrener.core.ids import NAME_RULE, is_valid_name
-from warrener.core.task_states import TaskState
+from warrener.formats.names import NAME_RULE
+from warrener.model.ids import is_valid_name
+from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener_plugins.django.attempts import convert_time, copy_attempts
 from warrener_plugins.django.messages import TaskMessage, encode_arguments, set_return_value, update_result

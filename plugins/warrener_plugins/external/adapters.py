@@ -21,14 +21,14 @@ from pydantic_core import from_json
 
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.redaction import is_secret_reference
 from warrener.core.shell_and_paths import add_shell_fallback, build_script_command, hide_script
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
 from warrener.files.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.redaction import is_secret_reference
 from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
 from warrener.messages.sensors import SensorResult
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 
 

@@ -23,13 +23,13 @@ from warrener.core.errors import (
     TargetDownError,
     TaskFailedError,
 )
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_problems
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob, validate_output
 from warrener.external.registry import get_adapter, wrap_plugin_errors
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, format_problems
 from warrener.messages.base import NameText
 from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt, ExecutorProvider
 from warrener.workflows.loader import load_config_file
 from warrener.workflows.spec.base import SpecModel

@@ -19,14 +19,14 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
-from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidSettingsError, UnavailableError
-from warrener.core.ids import WorkerName
 from warrener.files.base import OtherSites
 from warrener.files.local_access import LocalAccess
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
+from warrener.formats.durations import format_duration_literal
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import WorkerName
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import NO_ATTEMPT
+from warrener.model.ids import NO_ATTEMPT
 from warrener.targets.base import Job
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_plugins.kubernetes.api import ROLE_ADVICE, KubernetesApi

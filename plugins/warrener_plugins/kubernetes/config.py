@@ -10,9 +10,9 @@ from typing import Any, Literal, Self
 
 from pydantic import ConfigDict, Field, ValidationError
 
-from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.validation_messages import convert_validation_error, format_problems
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.validation_messages import convert_validation_error, format_problems
 from warrener.targets.provider import TargetTypeConfig
 
 

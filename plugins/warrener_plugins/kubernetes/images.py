@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.files.base import WaitReporter
+from warrener.model.ids import AttemptRef
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import Job, JobContainer, JobFinished, JobHandle, JobLost, JobPostponed
 from warrener.targets.provider import ResolvedImage

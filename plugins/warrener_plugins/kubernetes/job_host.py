@@ -20,19 +20,19 @@ from dataclasses import asdict, replace
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
-from warrener.core.json_utils import Json
 from warrener.files.base import AbsoluteInputs, ContentStore, Program, ignore_wait, wait_reporter
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import KEY_PATTERN, Entry, Manifest, parse_entry
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace, WorkspacePlan, get_job_dir
+from warrener.formats.control_characters import shorten_reason
+from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.model.ids import DEFAULT_PROJECT, AttemptRef
 from warrener.targets.base import Job
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.pod_files import PodFilesReport, StagingConfig, select_smallest

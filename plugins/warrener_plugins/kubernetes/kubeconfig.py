@@ -20,7 +20,7 @@ from lightkube import ConfigError, KubeConfig, SingleConfig
 from lightkube.config.models import NameValue, User, UserExec
 
 from warrener.core.errors import describe_error
-from warrener.core.redaction import has_unencoded_password
+from warrener.formats.redaction import has_unencoded_password
 from warrener_plugins.kubernetes.errors import KubernetesError
 
 _CONNECTION_SETTINGS: Final = (

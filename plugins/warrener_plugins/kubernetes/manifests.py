@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import Job
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.pod_files import CREDENTIALS_PREFIX

@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry
 from warrener.files.workspace import CollectedOutputs, Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef
 from warrener_plugins.s3.client import RETRY_DELAYS_S, S3Access, S3Client, S3Error, S3UnavailableError
 from warrener_plugins.s3.storage import S3Storage
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from warrener.core.system.process_settings import set_inspectable
 from warrener.core.system.processes import read_environment
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.files import FILE_TYPE, REGULAR, parse_spec, write_all, write_atomically
 from warrener.runner.job import ERRNO_MESSAGES, JobRunner
 from warrener.runner.output import JobOutputRecorder

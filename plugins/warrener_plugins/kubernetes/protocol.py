@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import split_relative_path
 from warrener.targets.attempt_creation import encode_records, encode_spec
 from warrener.targets.attempt_dir import parse_exit_report

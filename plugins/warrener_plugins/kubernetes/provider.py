@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import AttemptRef, WorkerName
 from warrener.files.base import JobHost, WaitReporter
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, WorkerName
 from warrener.plugins import require_extra
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target

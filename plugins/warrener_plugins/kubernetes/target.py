@@ -28,8 +28,8 @@ from pydantic import ValidationError
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
+from warrener.model.ids import AttemptRef
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
     Job,

@@ -20,9 +20,9 @@ from functools import cache
 from importlib.util import find_spec
 from itertools import chain
 
+from warrener.model.resources import ResourceVector
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.greedy_placement import EquivalentNodeGroup, FreeCapacity, PlacementCostTable
-from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import (
     IdenticalTaskGroup,
     NodeAssignment,

@@ -15,22 +15,22 @@ from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from warrener.core.errors import ConflictError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.redaction import REDACTED, is_secret_reference, redact_for_sharing
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
-from warrener.db.base import Transaction
-from warrener.db.rows.events import DatasetVersionRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskFilter, TaskRow
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.messages.files import Layer, TaskFiles, parse_task_files
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import FINAL_RUN_STATES
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.sdk.encoding import VALUES_DIR
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.templates.compiler import compile_template
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.events import DatasetVersionRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskFilter, TaskRow
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
-from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
+from warrener_services.gateway.storage.site_files import NoWorkerError, SiteFileClient
 
 _SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"

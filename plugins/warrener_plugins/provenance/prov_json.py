@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from urllib.parse import quote
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.events.datasets import get_version_path
+from warrener.formats.json_utils import Json, dump_json
 from warrener_plugins.provenance.collector import ProvenanceActivity, RunProvenance, get_producer_id
+from warrener_services.control_plane.events.datasets import get_version_path
 
 _PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 

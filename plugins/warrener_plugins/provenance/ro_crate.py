@@ -8,10 +8,10 @@ from datetime import datetime
 from importlib.metadata import version
 from urllib.parse import quote
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.db.rows.events import DatasetVersionRow
-from warrener.events.datasets import get_version_path
+from warrener.formats.json_utils import Json, dump_json
 from warrener_plugins.provenance.collector import ProvenanceActivity, RunProvenance, get_producer_id
+from warrener_services.control_plane.db.rows.events import DatasetVersionRow
+from warrener_services.control_plane.events.datasets import get_version_path
 
 _RO_CRATE = "https://w3id.org/ro/crate/1.3"
 _PROFILES = {

@@ -11,7 +11,7 @@ from fastapi.responses import JSONResponse
 from warrener_services.gateway.permissions import VIEW_OBJECT
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, requires
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.storage.site_files import SiteFileClient
 
 router = APIRouter(tags=["runs"])
 _FormatParam = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")]

@@ -23,15 +23,15 @@ from typing import Any
 from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
 from warrener.core.errors import ConflictError, UnavailableError, WarrenerError
-from warrener.core.ids import sanitize_name
-from warrener.core.json_utils import Json
 from warrener.core.system.host import count_cpus
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_states import TaskState
+from warrener.formats.json_utils import Json
 from warrener.local.driven_runs import DrivenRun, RunResult, wait_for_end
 from warrener.local.embedded import Connection, connect
 from warrener.local.resuming import FollowerLocks
 from warrener.local.ui_links import describe_run_page
+from warrener.model.ids import sanitize_name
+from warrener.model.task_queues import LOCAL_TARGET
+from warrener.model.task_states import TaskState
 from warrener_plugins.snakemake.tasks import DRIVER_TASK
 
 _MAX_SLOTS = 10_000

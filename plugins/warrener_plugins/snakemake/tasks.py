@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX
+from warrener.formats.json_utils import Json
+from warrener.model.task_kinds import GENERATED_TASK_PREFIX
 
 DRIVER_TASK = "snakemake"
 _MAX_STEM_CHARS = 100

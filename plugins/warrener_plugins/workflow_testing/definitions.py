@@ -11,9 +11,9 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
-from warrener.core.json_utils import dump_json
-from warrener.core.yaml_shorthands import ensure_list
-from warrener.sdk.task_fields import map_leaves
+from warrener.formats.json_utils import dump_json
+from warrener.formats.yaml_shorthands import ensure_list
+from warrener.sdk.workflow_function.task_fields import map_leaves
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task_kinds import is_job
 

@@ -23,28 +23,28 @@ import structlog
 
 from warrener.broker.factory import open_broker
 from warrener.client.gateway_address import build_gateway_address
-from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
+from warrener.config.state_directory import GATEWAY_SOCKET, create_socket_dir
 from warrener.core.concurrency import get_loop_factory
-from warrener.core.task_kinds import TaskKind
-from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.messages.signing import create_keys
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.targets.local import LocalTarget, stop_all_jobs
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
-from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.url_inputs import UrlInputFetcher
 from warrener_services.job_submission.on_demand import MAX_CALLS, OnDemandExecutor
-from warrener_services.job_submission.url_inputs import UrlInputFetcher
 from warrener_services.scheduler import __main__ as scheduler
 
 _IS_ENGINE = ContextVar("is_engine", default=False)

@@ -18,23 +18,23 @@ from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
+from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.results import load_run_result
 from warrener.local.run_progress.task_output import read_log_tail
 from warrener.local.run_summary import summarize_run
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.packaging.python_definitions import CallerOptions, DefinitionBuilder
 from warrener.packaging.uploads import Upload, read_directory
 from warrener.packaging.user_code import is_user_file
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
-from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.serialization import Decoder, to_plain_json
 from warrener.sdk.state_encryption import create_key
 from warrener.sdk.storage import ValueStore
+from warrener.sdk.values.serialization import Decoder, to_plain_json
+from warrener.sdk.workflow_function.driver import DRIVER_TASK
 from warrener.worker.startup import get_site
 from warrener.workflows.loader import set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition

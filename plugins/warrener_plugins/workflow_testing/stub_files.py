@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from warrener.files.delivery import STATE_DIR_NAME
-from warrener.sdk.file_access import list_file_versions
 from warrener.sdk.storage import hash_file
+from warrener.sdk.watching.file_access import list_file_versions
 
 
 class StubFiles:

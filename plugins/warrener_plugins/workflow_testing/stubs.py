@@ -24,22 +24,22 @@ from typing import Any, NamedTuple
 from unittest.mock import NonCallableMock
 
 from warrener.client.workflow_files import has_driver
-from warrener.core.durations import parse_duration
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import suggest_name
 from warrener.files.delivery import open_delivery
 from warrener.files.manifest import Entry, FileView
 from warrener.files.transfers.registry import TransferRegistry
+from warrener.formats.durations import parse_duration
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import suggest_name
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
+from warrener.model.task_kinds import TaskKind
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import encode_exception
-from warrener.sdk.job import PICKLED_MODULE
-from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
+from warrener.sdk.task_process.job import PICKLED_MODULE
+from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.params import parse_params, resolve_params

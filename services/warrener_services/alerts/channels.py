@@ -17,13 +17,12 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.config.target_address import find_local_slurm_options
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.json_utils import dump_json
-from warrener.core.redaction import redact_secrets
-from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 from warrener.files.transfers.address_checks import Resolver, resolve_host
 from warrener.files.transfers.http import parse_url, send_checked
+from warrener.formats.json_utils import dump_json
+from warrener.formats.redaction import redact_secrets
+from warrener.model.alerts import Severity, to_single_line
 from warrener.runtime.metrics import Sample
-from warrener.scheduling.alerts import Severity, to_single_line
 from warrener.workflows.spec.notify import describe_webhook
 from warrener_services.alerts.metrics import NOTIFICATIONS
 from warrener_services.alerts.rendering import (
@@ -40,6 +39,7 @@ from warrener_services.alerts.smtp import (
     prepare_tls_context,
     read_secret_file,
 )
+from warrener_services.control_plane.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 
 SIGNATURE_HEADER = "X-Warrener-Signature"
 _TIMEOUT_S = 15.0

@@ -13,16 +13,16 @@ from graphlib import TopologicalSorter
 from shlex import quote
 from typing import NamedTuple
 
-from warrener.core.durations import format_duration_literal
-from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import RunId, qualify_workflow
-from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.alerts import AlertRow, OverdueTask, UnfinishedRun, UnfinishedTask
-from warrener.db.rows.runs import RunRow
-from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.field_types import MAX_INT32
+from warrener.formats.timezones import MAX_DATETIME, MIN_DATETIME
+from warrener.formats.validation_messages import format_name
+from warrener.model.alerts import Alert, AlertKind, build_incident_key
+from warrener.model.ids import RunId, qualify_workflow
 from warrener.scheduling.joins import JoinMode
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertRow, OverdueTask, UnfinishedRun, UnfinishedTask
+from warrener_services.control_plane.db.rows.runs import RunRow
 
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000

@@ -24,11 +24,11 @@ from datetime import datetime, timedelta
 
 from pydantic import TypeAdapter
 
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import RunState
-from warrener.db.rows.alerts import AlertRow, NotificationRow, ProcessedAlerts
-from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener.formats.json_utils import dump_json
+from warrener.model.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener.model.run_states import RunState
 from warrener_services.alerts.routing import AlertDestination
+from warrener_services.control_plane.db.rows.alerts import AlertRow, NotificationRow, ProcessedAlerts
 
 MAX_LISTED_ALERTS = 12
 """The maximum number of alerts that a notification lists in full. Further alerts are only counted."""

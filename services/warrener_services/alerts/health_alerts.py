@@ -13,11 +13,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.db.rows.shards import ShardLeaseRow
 from warrener.membership.base import GossipMember
 from warrener.membership.membership_events import MembershipEvent, MembershipEventType
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
-from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
+from warrener.model.alerts import Alert, AlertKind, build_incident_key
+from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
 
 FLAP_THRESHOLD = 3
 FLAP_WINDOW = timedelta(minutes=10)

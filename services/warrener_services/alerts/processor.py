@@ -39,22 +39,16 @@ from warrener.config.settings import AlertSettings, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import FencedError, InvalidMessageError, StoreRejectedError, StoreUnavailableError
-from warrener.core.ids import new_token
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.commit_events import CommitTopic, watch_commits
-from warrener.db.rows.alerts import AlertRow
-from warrener.db.rows.shards import ShardLeaseRow
-from warrener.db.store import open_store
 from warrener.membership.health_listener import HealthListener
 from warrener.membership.membership_events import MembershipEvent
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage
+from warrener.model.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, build_incident_key
+from warrener.model.ids import new_token
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import export_metrics
-from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, build_incident_key
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 from warrener_services.alerts.grouping import classify_alerts, get_group_key, group_into_notifications
@@ -70,6 +64,12 @@ from warrener_services.alerts.routing import AlertRouter, load_alert_router
 from warrener_services.alerts.run_reports import add_run_reports, build_unreachable_owner_alerts
 from warrener_services.alerts.sender import DatabaseOutageNotifier, NotificationSender, RetryingStore
 from warrener_services.alerts.smtp import SmtpSender
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.commit_events import CommitTopic, watch_commits
+from warrener_services.control_plane.db.rows.alerts import AlertRow
+from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
+from warrener_services.control_plane.db.store import open_store
 
 log = structlog.get_logger(__name__)
 

@@ -1,6 +1,6 @@
 """Render a notification as a text and HTML email, or as JSON for a webhook. This module does no I/O.
 
-The text of each alert has already been sanitized and truncated (see `warrener.scheduling.alerts`). This module also
+The text of each alert has already been sanitized and truncated (see `warrener.model.alerts`). This module also
 escapes it for HTML.
 """
 
@@ -16,9 +16,7 @@ from email.utils import format_datetime
 from html import escape
 from typing import Any
 
-from warrener.core.run_states import RunState
-from warrener.db.rows.alerts import AlertRow, NotificationRow
-from warrener.scheduling.alerts import (
+from warrener.model.alerts import (
     MAX_EXCERPT_BYTES,
     OWNER_ALERT_KINDS,
     Severity,
@@ -26,7 +24,9 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
+from warrener.model.run_states import RunState
 from warrener_services.alerts.grouping import USER_GROUP_PREFIX, IncidentDigest, RunReport, UserNotice
+from warrener_services.control_plane.db.rows.alerts import AlertRow, NotificationRow
 
 _MAX_SUBJECT_CHARS = 150
 _COLOURS = {

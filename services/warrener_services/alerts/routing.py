@@ -18,14 +18,14 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
-from warrener.core.field_types import validate_email_address
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.timezones import get_timezone
-from warrener.core.validation_messages import convert_validation_error, format_path
-from warrener.core.yaml_shorthands import ensure_list
-from warrener.scheduling.alerts import OWNER_ALERT_KINDS, TASK_FAILURE_KINDS, Alert, AlertKind, Severity
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.field_types import validate_email_address
+from warrener.formats.timezones import get_timezone
+from warrener.formats.validation_messages import convert_validation_error, format_path
+from warrener.formats.yaml_shorthands import ensure_list
+from warrener.model.alerts import OWNER_ALERT_KINDS, TASK_FAILURE_KINDS, Alert, AlertKind, Severity
+from warrener.model.ids import DEFAULT_PROJECT
 from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
 from warrener.workflows.yaml_reader import parse_yaml, read_source_file
 

@@ -12,17 +12,11 @@ from shlex import quote
 import structlog
 
 from warrener.api.links import build_application_run_path, build_run_path, build_task_path
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.ids import RunId
-from warrener.core.json_utils import parse_json_object
-from warrener.core.redaction import redact_secrets
-from warrener.core.run_states import INTERRUPTED, RunState
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertRow
-from warrener.db.rows.runs import RunRow
-from warrener.events.recipients import find_addresses
 from warrener.files.manifest import LAUNCH_FILES_DIR
-from warrener.scheduling.alerts import (
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.json_utils import parse_json_object
+from warrener.formats.redaction import redact_secrets
+from warrener.model.alerts import (
     MAX_LINE_LENGTH,
     OWNER_ALERT_KINDS,
     TASK_FAILURE_KINDS,
@@ -32,9 +26,15 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
+from warrener.model.ids import RunId
+from warrener.model.run_states import INTERRUPTED, RunState
 from warrener.workflows.spec.base import APPLICATION_FIELD
 from warrener.workflows.spec.notify import OWNER, is_webhook
 from warrener_services.alerts.grouping import IncidentChange, RunReport, UserNotice
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.events.recipients import find_addresses
 
 log = structlog.get_logger(__name__)
 

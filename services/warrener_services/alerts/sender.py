@@ -20,16 +20,16 @@ from warrener.core.backoff import Backoff
 from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.membership.health_listener import HealthListener, OutageTracker
+from warrener.model.alerts import Alert, AlertKind
 from warrener.runtime.crash_points import crash_point, register_crash_points
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.alerts.channels import NotificationChannels, get_retry_delay
 from warrener_services.alerts.grouping import IncidentChange, IncidentDigest
 from warrener_services.alerts.rendering import NotificationWithAlerts, list_alert_ids
 from warrener_services.alerts.routing import AlertDestination, AlertRouter
 from warrener_services.alerts.smtp import NotificationSendResult
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertRow, NotificationRow
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ import asyncio
 import os
 import shlex
 
-from warrener.scheduling.alerts import to_single_line
+from warrener.model.alerts import to_single_line
 from warrener_services.alerts.smtp import NotificationSendResult
 
 _MAX_NAME_CHARS = 150

@@ -22,9 +22,9 @@ from urllib.parse import unquote, urlsplit
 from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.field_types import validate_email_address
-from warrener.core.redaction import redact_secrets
-from warrener.scheduling.alerts import to_single_line
+from warrener.formats.field_types import validate_email_address
+from warrener.formats.redaction import redact_secrets
+from warrener.model.alerts import to_single_line
 from warrener_services.alerts.smtp_oauth import MailTokenError, MailTokenSource
 
 if TYPE_CHECKING:

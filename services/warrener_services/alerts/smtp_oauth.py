@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field, ValidationError
 from warrener.config.settings import AlertSettings
 from warrener.config.transport_security import TransportSecurity, get_transport_security
 from warrener.core.errors import InvalidSettingsError, describe_error, explain_connection_error
-from warrener.scheduling.alerts import to_single_line
+from warrener.model.alerts import to_single_line
 
 _TIMEOUT_S = 10.0
 _RENEWAL_MARGIN_S = 300

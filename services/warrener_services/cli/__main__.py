@@ -81,7 +81,7 @@ class _RootCommandGroup(ExtensibleCommandGroup):
         except typer.BadParameter as error:
             from pydantic import ValidationError
 
-            from warrener.core.validation_messages import format_error_detail
+            from warrener.formats.validation_messages import format_error_detail
 
             if isinstance(error.__cause__, ValidationError):
                 error.message = format_error_detail(error.__cause__.errors(include_url=False)[0])

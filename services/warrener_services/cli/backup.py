@@ -28,12 +28,17 @@ from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db.backup import back_up_store, require_store_unused, restore_store, verify_store_backup
-from warrener.db.migrations import get_newest_revision
-from warrener.db.store import open_store
 from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 from warrener_services.cli.backup_archives import CONTENTS_DIR, BackupArchives, find_previous_backup
+from warrener_services.control_plane.db.backup import (
+    back_up_store,
+    require_store_unused,
+    restore_store,
+    verify_store_backup,
+)
+from warrener_services.control_plane.db.migrations import get_newest_revision
+from warrener_services.control_plane.db.store import open_store
 
 SERVER_DIR = "server"
 _MANIFEST_FILE = "manifest.json"

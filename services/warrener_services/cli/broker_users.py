@@ -19,7 +19,7 @@ from warrener.broker.permissions import (
     get_user_permissions,
 )
 from warrener.core.errors import InvalidRequestError
-from warrener.core.pools import DEFAULT_POOL, format_pool_user
+from warrener.model.pools import DEFAULT_POOL, format_pool_user
 
 DEFINITIONS_FILE = "definitions.json"
 _DEAD_LETTER_POLICY = {

@@ -8,7 +8,7 @@ import sys
 from html import escape
 from pathlib import Path
 
-from warrener.client.state_directory import create_state_dir
+from warrener.config.state_directory import create_state_dir
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.system.host import has_display
 from warrener_services.cli.formatting.terminal import print_stderr

@@ -22,15 +22,11 @@ from typing import Any
 from warrener.api.run_files import TaskInputsView
 from warrener.api.tasks import TaskDetailView
 from warrener.client.local_server import LocalServerSession
-from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client
+from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import ConflictError, InvalidRequestError
-from warrener.core.ids import InstanceId
 from warrener.core.shell_and_paths import STRICT_BASH, build_script_command, format_command
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_queue_target
-from warrener.core.task_states import TaskState
 from warrener.files.base import MissingContentError
 from warrener.fs.python_projects import find_project_root
 from warrener.local.results import download_arguments
@@ -39,22 +35,26 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
 from warrener.messages.signing import read_keys
 from warrener.messages.state_keys import list_keys
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_queue_target
+from warrener.model.task_states import TaskState
 from warrener.packaging.python_files import find_module_file, import_file
 from warrener.packaging.user_code import format_user_traceback, is_user_file
 from warrener.runtime.logs import configure_logs
-from warrener.sdk.caller_state import apply_changes
+from warrener.sdk.caller.state import apply_changes
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError, drop_hidden_arguments
-from warrener.sdk.job import PICKLED_MODULE, bind_positional, decode_argument, find_decorated, is_internal
-from warrener.sdk.serialization import Decoder
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore
+from warrener.sdk.task_process.job import PICKLED_MODULE, bind_positional, decode_argument, find_decorated, is_internal
+from warrener.sdk.values.serialization import Decoder
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
 from warrener_services.cli.formatting.terminal import format_one_line, print_stderr
 from warrener_services.cli.launch.local_settings import load_worker_settings
 from warrener_services.job_submission.factory import open_executor
-from warrener_services.job_submission.scripts import LAUNCHER_VARIABLE
+from warrener_services.job_submission.kinds.scripts import LAUNCHER_VARIABLE
 
 _SHELL_SCRIPT = """\
 chmod +x .command*.sh

@@ -21,10 +21,10 @@ from warrener.api.run_files import FileOriginView
 from warrener.api.runs import RunView
 from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError, WarrenerError
-from warrener.core.ids import get_creation_key
-from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.delivery import find_publisher
 from warrener.local.run_summary import format_command_lines, read_command
+from warrener.model.ids import get_creation_key
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener_services.cli.input_parsing import read_workflow
 
 _RUN_DIRECTORY_PATTERN = re.compile(r"/runs/(?:[^/]+/)??([0-9a-z]{16})/(.+)")

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from warrener.config.settings import Settings
 from warrener.config.target_address import parse_target_address
 from warrener.core.errors import InvalidRequestError, UnavailableError
-from warrener.core.task_queues import LOCAL_TARGET
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.ssh.client import SshHost, get_control_dir, quote_output
 from warrener.ssh.connections import INTERACTIVE_IDLE_HOURS, SshConnectionPool
 from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_stderr

@@ -22,11 +22,11 @@ from warrener.client.workflow_files import (
     load_workflow_file,
     split_workflow_name,
 )
-from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, NotFoundError
-from warrener.core.json_utils import Json
-from warrener.core.timezones import to_utc
-from warrener.core.validation_messages import MAX_PROBLEMS, MAX_SUGGESTION_CANDIDATES, format_path
+from warrener.formats.durations import parse_duration
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import to_utc
+from warrener.formats.validation_messages import MAX_PROBLEMS, MAX_SUGGESTION_CANDIDATES, format_path
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_layers import REPLACE_KEY, merge_params
@@ -39,7 +39,7 @@ from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
-    from warrener.core.validation_messages import ValidationProblem
+    from warrener.formats.validation_messages import ValidationProblem
     from warrener.workflows.planning.definition import WorkflowDefinition
 
 

@@ -11,12 +11,12 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.client.state_directory import STATE_DIR_NAME
-from warrener.core.ids import get_creation_key
+from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.core.system.files import get_new_file_group
 from warrener.core.system.process_settings import get_umask
 from warrener.fs.permissions import set_group
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import get_creation_key
 
 LATEST_LINK = "latest"
 

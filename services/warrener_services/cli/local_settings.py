@@ -23,8 +23,8 @@ def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
     Raises:
         InvalidSettingsError: If a setting is invalid, or if the state directory is in use on another host.
     """
-    from warrener.client import state_directory as states
     from warrener.client.local_server import find_state_dir, is_gateway_configured
+    from warrener.config import state_directory as states
     from warrener.config.config_file import load_configuration
 
     configuration = load_configuration()

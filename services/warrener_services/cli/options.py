@@ -15,7 +15,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.gc_tuning import skip_collection_at_exit
-from warrener.core.run_states import RerunChoice
+from warrener.model.run_states import RerunChoice
 from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddr
 
 def parse_duration_option(option: str, text: str) -> timedelta:
     """Parse a duration such as `2h`. Raise `InvalidRequestError`, naming the option, if it is invalid."""
-    from warrener.core.durations import parse_duration
+    from warrener.formats.durations import parse_duration
 
     try:
         return parse_duration(text)
@@ -186,8 +186,8 @@ def parse_past_time(option: str, text: str | None, now: datetime | None = None) 
     Raises:
         InvalidRequestError: If the text has none of these forms.
     """
-    from warrener.core.durations import parse_duration
-    from warrener.core.timezones import to_utc
+    from warrener.formats.durations import parse_duration
+    from warrener.formats.timezones import to_utc
 
     if text is None:
         return None
@@ -209,7 +209,7 @@ def parse_past_time(option: str, text: str | None, now: datetime | None = None) 
 
 def validate_states(states: Sequence[str], known: Sequence[str]) -> Sequence[str]:
     """Return the values of `--state`. Raise `InvalidRequestError` if one of them is not known."""
-    from warrener.core.validation_messages import suggest_name
+    from warrener.formats.validation_messages import suggest_name
 
     for state in states:
         if state not in known:

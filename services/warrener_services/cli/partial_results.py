@@ -14,7 +14,6 @@ from pathlib import Path
 from warrener.client.sync_client import Client
 from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import is_url
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.files.base import MissingContentError
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns
@@ -23,6 +22,7 @@ from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.run_summary import RunSummary
 from warrener.messages.files import Layer
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
 from warrener.targets.site_files import open_site_files
 from warrener.workflows.published_outputs import describe_publication, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec

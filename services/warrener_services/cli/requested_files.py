@@ -15,11 +15,11 @@ from graphlib import TopologicalSorter
 from jinja2 import nodes
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import suggest_name
 from warrener.files.manifest import is_inner_path, may_overlap
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import suggest_name
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH
 from warrener.workflows.planning.definition import WorkflowDefinition

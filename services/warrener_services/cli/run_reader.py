@@ -16,7 +16,7 @@ from warrener.client.gateway_address import GatewayAddress
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.config.target_address import read_display_names
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 _TIME_FIELDS = frozenset({"at", "logical_time", "not_before", "searched_until"})
 """The fields that hold timestamps, in addition to those whose names end with `_at`."""

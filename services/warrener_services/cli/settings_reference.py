@@ -15,8 +15,8 @@ from pydantic_core import PydanticUndefined
 
 from warrener.config.base import ACCEPTS_FOREVER, CommonSettings
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
-from warrener.core.durations import format_duration_literal
-from warrener.core.redaction import redact_secrets, redact_url
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.redaction import redact_secrets, redact_url
 from warrener.plugins import PluginError
 
 _SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook", "oidc_client_secret"})

@@ -24,8 +24,8 @@ from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.cpu_limit import get_thread_cpu_s
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation_messages import describe_value, format_name, suggest_name
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import describe_value, format_name, suggest_name
 from warrener.fs.safe_io import read_bytes
 from warrener.messages.base import split_into_batches
 from warrener.packaging.uploads import Upload

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping
 
 from warrener.client.sync_client import Client
 from warrener.core.errors import UnavailableError, WarrenerError
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import ValidationProblem
+from warrener.formats.validation_messages import ValidationProblem
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.task import get_limit_family
-from warrener.workflows.target_plans import validate_jobs
 from warrener.workflows.targets_config import parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
+from warrener_services.control_plane.configuration.target_plans import validate_jobs
 
 _TARGET_FIELDS = ("target", "program", "target_options")
 

@@ -7,10 +7,10 @@ from typing import Any
 
 from warrener.api.tasks import TaskView
 from warrener.client.workflow_files import LoadedWorkflow
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import NO_RESULT_REASON, TOUCHED_PREFIX, TaskState
 from warrener.local.run_summary import list_all_tasks
 from warrener.local.runner import run_to_end
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_states import NO_RESULT_REASON, TOUCHED_PREFIX, TaskState
 from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, display_progress
 from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line
 

@@ -15,7 +15,7 @@ from warrener.core.errors import WarrenerError
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
 if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
     from warrener.workflows.spec.params import ParamSpec
 
 _FILE_KEY = "warrener.workflow_file"

@@ -13,13 +13,13 @@ from shlex import quote
 from cachetools import LRUCache
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
-from warrener.core.pools import DEFAULT_POOL, qualify_name
-from warrener.core.sizes import format_binary_size
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet
+from warrener.formats.sizes import format_binary_size
 from warrener.messages.heartbeats import DiskReport
+from warrener.model.alerts import MAX_SUBJECT_LENGTH, Alert, AlertKind, to_single_line
+from warrener.model.pools import DEFAULT_POOL, qualify_name
 from warrener.runtime.disks import watch_disks
-from warrener.scheduling.alerts import MAX_SUBJECT_LENGTH, Alert, AlertKind, to_single_line
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
 
 _LOW_FRACTION = 0.1
 _LOW_BYTES = 5 * 1024**3

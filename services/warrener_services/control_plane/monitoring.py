@@ -7,8 +7,8 @@ from functools import partial
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.db.base import Store
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener_services.control_plane.db.base import Store
 from warrener_services.control_plane.disk_alerts import report_service_disks
 
 

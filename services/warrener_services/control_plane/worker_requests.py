@@ -6,15 +6,15 @@ import asyncio
 
 from warrener.broker.base import Broker
 from warrener.broker.topology import get_reply_queue
-from warrener.core.pools import get_worker_pool, parse_pool_user
-from warrener.db.rows.pools import PoolDirectory
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogRequest
 from warrener.messages.restarts import RestartRequest
 from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest
 from warrener.messages.signing import DispatchSigner
+from warrener.model.pools import get_worker_pool, parse_pool_user
 from warrener.runtime.messaging import B, build_inbox_message
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
 
 
 async def request_reply(

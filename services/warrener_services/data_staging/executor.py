@@ -17,19 +17,19 @@ from typing import Final
 from warrener.config.settings import WorkerSettings
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url
-from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.files.transfers.registry import TransferRegistry
+from warrener.formats.json_utils import Json
+from warrener.fs.command_context import COMMAND_LOOKUP, use_command_permissions
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.runtime.command_context import COMMAND_LOOKUP, use_command_permissions
+from warrener.model.task_kinds import TaskKind
 from warrener.ssh.connections import uses_own_credentials
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.transfers import TransferSuspension

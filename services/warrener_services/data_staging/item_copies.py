@@ -15,10 +15,7 @@ from weakref import WeakValueDictionary
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.sizes import format_size
-from warrener.core.validation_messages import has_scheme
 from warrener.files.manifest import FileView
 from warrener.files.relay import RelayedStore
 from warrener.files.transfers.base import (
@@ -34,8 +31,11 @@ from warrener.files.transfers.base import (
 from warrener.files.transfers.directory_listing import get_base_dir, join_location
 from warrener.files.transfers.receiver import restart_if_needed, wait_out_outages
 from warrener.files.transfers.registry import TransferRegistry
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_size
+from warrener.formats.validation_messages import has_scheme
 from warrener.fs.threads import run_in_thread
-from warrener.scheduling.attempt_progress import AttemptProgressSample
+from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.ssh.connections import LoginRequiredError
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.transfers import keep_partial_files_for_retry

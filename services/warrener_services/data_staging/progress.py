@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Final
 
-from warrener.core.sizes import format_size
 from warrener.files.transfers.base import TransferSourceFile
-from warrener.scheduling.attempt_progress import update_progress
+from warrener.formats.sizes import format_size
+from warrener.model.attempt_progress import update_progress
 from warrener.worker.executor import AssignedAttempt
 
 _PROGRESS_INTERVAL_S: Final = 1.0

@@ -29,7 +29,7 @@ from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.fs.threads import run_in_thread
-from warrener.sdk.journal import Journal
+from warrener.sdk.watching.journal import Journal
 from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import (
     RESULT_LIST,

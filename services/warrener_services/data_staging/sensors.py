@@ -11,14 +11,14 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation_messages import has_scheme
 from warrener.files.transfers.base import DirectoryCapableTransfer, Transfer
 from warrener.files.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.files.transfers.registry import TransferRegistry
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import has_scheme
 from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener_services.data_staging.transfers.file import get_transfer
 
 

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.files.manifest import Entry, is_selected
+from warrener.formats.json_utils import Json
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.published_outputs import PublishResult
 

@@ -24,29 +24,29 @@ from warrener.config.dynamic import get_effective_settings, get_retentions
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.concurrency import cancel_and_wait
-from warrener.core.ids import new_token
-from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import new_token
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, get_ui_socket_path, open_ui_socket
 from warrener.targets.site_files import open_site_files
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.control_plane.monitoring import monitor_control_service
 from warrener_services.gateway.app import list_route_permissions
-from warrener_services.gateway.cluster_status import GossipMemberRegistry
-from warrener_services.gateway.contents import GatewayStore
 from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer
-from warrener_services.gateway.listener import open_listen_socket
-from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.sessions import SessionManager
+from warrener_services.gateway.server.listener import open_listen_socket
 from warrener_services.gateway.service import serve
+from warrener_services.gateway.state.cluster_status import GossipMemberRegistry
+from warrener_services.gateway.state.contents import GatewayStore
+from warrener_services.gateway.state.metrics import GatewayMetrics
+from warrener_services.gateway.storage.upload_migration import UploadMigration
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter
-from warrener_services.gateway.upload_migration import UploadMigration
 
 log = structlog.get_logger(__name__)
 
@@ -140,7 +140,7 @@ async def _clean_in_background(gateway: GatewayContext, settings: Settings, site
     async def clean() -> None:
         await asyncio.sleep(1 if site.storage else 30)  # Most embedded servers never need to import this.
         from warrener.maintenance.collector import evict_cached_contents
-        from warrener_services.gateway.cleanup import clean_periodically, measure_periodically
+        from warrener_services.gateway.storage.cleanup import clean_periodically, measure_periodically
 
         await asyncio.gather(
             clean_periodically(gateway, settings), measure_periodically(gateway), evict_cached_contents(site)

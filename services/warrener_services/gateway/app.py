@@ -28,7 +28,7 @@ from warrener.api.links import API_PREFIX
 from warrener.api.request_needs import list_affected_runs, needs_scheduler
 from warrener.api.runs import ChoiceView, PollResultsRequest, RunResult
 from warrener.core.errors import ChoiceRequiredError, InvalidSettingsError, WarrenerError
-from warrener.core.json_utils import parse_json_object
+from warrener.formats.json_utils import parse_json_object
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext, LocalServer
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, TokenAuthenticator
@@ -69,7 +69,7 @@ from warrener_services.gateway.request_errors import (
 from warrener_services.gateway.routes import ROUTE_MODULES, find_route_modules, load_routers
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, authorize, grant_access, list_permissions
 from warrener_services.gateway.routes.runs import poll_results
-from warrener_services.gateway.submission_admission import accept_submission
+from warrener_services.gateway.runs.submission_admission import accept_submission
 
 log = structlog.get_logger(__name__)
 

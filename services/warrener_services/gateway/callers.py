@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidWorkflowError
-from warrener.core.ids import DEFAULT_PROJECT, is_valid_name
-from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, USER_HEADER, Role
+from warrener.model.ids import DEFAULT_PROJECT, is_valid_name
+from warrener.model.users import BUILT_IN_USER, OWNER_SEPARATOR, USER_HEADER, Role
 
 
 @dataclass(frozen=True, slots=True)

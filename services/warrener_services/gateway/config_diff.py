@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation_messages import JsonPath, format_location, format_name
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import JsonPath, format_location, format_name
 
 _DIFF_CONTEXT_CHARS = 40
 

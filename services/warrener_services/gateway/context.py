@@ -23,12 +23,6 @@ from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError, UnavailableError
-from warrener.core.ids import AttemptRef, new_token
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.configuration import get_setting_values
-from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
-from warrener.db.rows.pools import PoolDirectory
-from warrener.events.journal import EventJournal, open_journal
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler, FileTree
 from warrener.fs.permissions import FilePermissions
@@ -39,24 +33,34 @@ from warrener.messages.files import Layer
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
-from warrener.runtime.db_startup import migrate_when_available
+from warrener.model.ids import AttemptRef, new_token
 from warrener.runtime.readiness import notify_ready
-from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
-from warrener.workflows.quotas import RunQuotaTracker
-from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener_services.gateway.audit import AuditWriter
-from warrener_services.gateway.cluster_status import (
+from warrener_services.control_plane.configuration.active_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener_services.control_plane.configuration.active_targets import (
+    NO_ACTIVE_TARGETS,
+    ActiveTargetsConfig,
+    load_active_targets,
+)
+from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.configuration import get_setting_values
+from warrener_services.control_plane.db.rows.events import EVENT_PROCESSOR_SHARD
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.db_startup import migrate_when_available
+from warrener_services.control_plane.events.journal import EventJournal, open_journal
+from warrener_services.gateway.explain.explainer import WaitExplainer
+from warrener_services.gateway.permissions import current_access
+from warrener_services.gateway.run_graphs.reader import RunGraphReader
+from warrener_services.gateway.state.audit import AuditWriter
+from warrener_services.gateway.state.cluster_status import (
     GossipMemberRegistry,
     ScalingGroupRegistry,
     SchedulerDemandRegistry,
 )
-from warrener_services.gateway.contents import GatewayStore
-from warrener_services.gateway.explain.explainer import WaitExplainer
-from warrener_services.gateway.live_pages import LivePageRegistry
-from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
-from warrener_services.gateway.metrics import GatewayMetrics
-from warrener_services.gateway.permissions import current_access
-from warrener_services.gateway.run_graphs.reader import RunGraphReader
+from warrener_services.gateway.state.contents import GatewayStore
+from warrener_services.gateway.state.live_pages import LivePageRegistry
+from warrener_services.gateway.state.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.state.metrics import GatewayMetrics
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
 

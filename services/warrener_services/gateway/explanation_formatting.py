@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from warrener.api.tasks import ReferenceView
-from warrener.core.control_characters import shorten_reason
+from warrener.formats.control_characters import shorten_reason
 
 MAX_LISTED_NAMES = 5
 """The maximum number of tasks or workers that one sentence lists."""

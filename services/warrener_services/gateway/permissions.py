@@ -22,9 +22,9 @@ from typing import NamedTuple
 from warrener.api.kinds import KINDS, ObjectKind, Operation, Verb
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, NotFoundError
-from warrener.core.users import USER_HEADER, Role
-from warrener.core.validation_messages import format_name
-from warrener.db.queries.base import OwnRuns
+from warrener.formats.validation_messages import format_name
+from warrener.model.users import USER_HEADER, Role
+from warrener_services.control_plane.db.queries.base import OwnRuns
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 
 

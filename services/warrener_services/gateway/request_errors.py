@@ -20,7 +20,7 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
-from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
+from warrener.formats.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -20,19 +20,18 @@ from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import UnavailableError
-from warrener.core.field_types import MAX_INT32
-from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.system.process_settings import raise_open_file_limit
-from warrener.db.base import Transaction
-from warrener.events.topics import get_display_name
+from warrener.formats.field_types import MAX_INT32
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.model.run_states import FINAL_RUN_STATES
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.metrics import export_metrics
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.topics import get_display_name
 from warrener_services.gateway.app import create_app
-from warrener_services.gateway.connections import ConnectionLimiter, compute_connection_limit
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.audit import AuditMiddleware
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
@@ -40,6 +39,7 @@ from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.request_guard import AsgiApp
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.request_metrics import RequestMetricsMiddleware
+from warrener_services.gateway.server.connections import ConnectionLimiter, compute_connection_limit
 
 log = structlog.get_logger(__name__)
 

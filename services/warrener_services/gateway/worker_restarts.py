@@ -6,10 +6,10 @@ import asyncio
 
 from warrener.api.admin import WorkerRestartView
 from warrener.core.errors import InvalidMessageError, NotFoundError
-from warrener.core.ids import new_token
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import format_name, suggest_name
+from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.messages.restarts import RestartRequest, RestartResponse
+from warrener.model.ids import new_token
+from warrener.model.task_kinds import TaskKind
 from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.gateway.context import GatewayContext
 

@@ -16,9 +16,9 @@ import structlog
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.config.settings import Settings
-from warrener.core.ids import new_token
 from warrener.membership.factory import open_membership
 from warrener.membership.static import StaticMembership
+from warrener.model.ids import new_token
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service

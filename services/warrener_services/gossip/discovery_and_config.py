@@ -16,17 +16,17 @@ from warrener.core.errors import (
     MembershipUnavailableError,
     StoreUnavailableError,
 )
-from warrener.core.redaction import split_host_list, strip_credentials
-from warrener.db.base import InstallationInfo, Store
-from warrener.db.rows.configuration import get_setting_values
-from warrener.db.store import open_store
+from warrener.formats.redaction import split_host_list, strip_credentials
 from warrener.membership.base import ClusterMembership
 from warrener.membership.discovery import DISCOVERY_QUERY, InstallationAddresses
 from warrener.membership.serf.live_config import CONFIG_EVENT_NAME, POLL_INTERVAL_S, ConfigBroadcast
 from warrener.membership.serf.membership import SerfMembership
 from warrener.membership.tags import CONFIG_VERSION_TAG
 from warrener.messages.signing import DispatchSigner, encode_signed, read_signer
-from warrener.runtime.db_startup import migrate_when_available
+from warrener_services.control_plane.db.base import InstallationInfo, Store
+from warrener_services.control_plane.db.rows.configuration import get_setting_values
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db_startup import migrate_when_available
 from warrener_services.gossip.membership_publisher import MembershipPublisher
 
 log = structlog.get_logger(__name__)

@@ -21,7 +21,6 @@ from warrener.broker.base import Broker, BrokerDelivery, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
-from warrener.core.ids import new_token
 from warrener.membership import tags
 from warrener.membership.base import ClusterMembership, GossipMember, MembershipChange, MemberStatus
 from warrener.membership.health_listener import HealthListener, OutageTracker
@@ -33,6 +32,7 @@ from warrener.membership.membership_events import (
 )
 from warrener.messages.base import MAX_NAMED_ITEMS, encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
+from warrener.model.ids import new_token
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import Sample

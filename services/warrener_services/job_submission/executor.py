@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId, WorkerName
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
 from warrener.files.requests import FileRequestHandler
+from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.collector import collect
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.model.ids import AttemptRef, RunId, WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.base import (
     Job,
     JobActive,
@@ -31,20 +31,20 @@ from warrener.targets.base import (
 )
 from warrener.targets.local import LocalTarget
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.job_submission.cancellation import (
+from warrener_services.job_submission.attempts.cancellation import (
     await_uninterrupted,
     raise_if_stopped,
 )
-from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses, StartedJob
+from warrener_services.job_submission.attempts.drivers import DriverJobs, DriverProcesses, StartedJob
+from warrener_services.job_submission.attempts.finisher import JobFinisher, resolve_output
+from warrener_services.job_submission.attempts.launcher import JobLauncher
+from warrener_services.job_submission.attempts.logs import FullLogStore
+from warrener_services.job_submission.attempts.progress import report_job
+from warrener_services.job_submission.attempts.starter import JobStarter
+from warrener_services.job_submission.building.inherited_env import InheritedEnv
 from warrener_services.job_submission.errors import translate_os_errors
-from warrener_services.job_submission.finisher import JobFinisher, resolve_output
-from warrener_services.job_submission.functions import FunctionJobs
-from warrener_services.job_submission.inherited_env import InheritedEnv
-from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.launcher import JobLauncher
-from warrener_services.job_submission.logs import FullLogStore
-from warrener_services.job_submission.progress import report_job
-from warrener_services.job_submission.starter import JobStarter
+from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.kinds.functions import FunctionJobs
 
 if TYPE_CHECKING:
     from warrener.worker.stored_environments import StoredEnvironments

@@ -8,13 +8,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 
 from warrener.config.dynamic import get_effective_settings
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_kind_queues
 from warrener.files.base import JobHost, RemoteJobHost
 from warrener.files.local_access import LocalAccess
 from warrener.files.relay import register_host
 from warrener.files.run_files import SiteFiles
 from warrener.fs.threads import run_in_thread
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_kind_queues
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
 from warrener.targets.provider import TargetProvider
@@ -22,10 +22,10 @@ from warrener.targets.site_files import open_site_files
 from warrener.worker.startup import get_site
 from warrener.worker.targets import get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.local_host import LocalJobHost
-from warrener_services.job_submission.relay_server import RelayServer
-from warrener_services.job_submission.url_inputs import UrlInputFetcher
+from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.files.relay_server import RelayServer
+from warrener_services.job_submission.inputs.url_inputs import UrlInputFetcher
 
 
 def register_job_host(provider: TargetProvider) -> None:

@@ -1,7 +1,7 @@
 """Executes the calls of `@task(worker=…)` on a local server that does not run that worker itself.
 
 Each run gets its own process for each worker name, with the run's code, interpreter, variables and directory, so no
-call can meet the code of another run. `warrener.sdk.worker_process` loads its calls. All processes
+call can meet the code of another run. `warrener.sdk.task_process.worker_process` loads its calls. All processes
 end with `OnDemandExecutor.stop_run`.
 """
 
@@ -16,27 +16,27 @@ from typing import Any, NamedTuple
 
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
 from warrener.core.system.process_settings import wrap_with_process_settings
-from warrener.core.task_kinds import TaskKind
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import PathPatterns
 from warrener.files.run_files import SiteFiles
+from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.job import BOOTSTRAP
+from warrener.sdk.task_process.job import BOOTSTRAP
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.processes import WorkerProcesses
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 from warrener.workflows.spec.task_kinds import FunctionCallSpec
+from warrener_services.job_submission.building.inherited_env import InheritedEnv, activate_project
 from warrener_services.job_submission.errors import translate_os_errors
-from warrener_services.job_submission.functions import find_own_interpreter, install_sdk
-from warrener_services.job_submission.inherited_env import InheritedEnv, activate_project
+from warrener_services.job_submission.kinds.functions import find_own_interpreter, install_sdk
 from warrener_services.job_submission.outcome import build_function_error
-from warrener_services.job_submission.project_writes import ProjectWrites, get_writer
+from warrener_services.job_submission.project.project_writes import ProjectWrites, get_writer
 
 MAX_CALLS = 1_000
 """How many calls of one worker name are active at once. Only coroutines can all run, and the others wait for a slot."""

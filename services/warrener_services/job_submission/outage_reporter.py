@@ -17,11 +17,11 @@ from typing import Final
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.core.errors import UnavailableError
-from warrener.core.ids import new_instance_id
-from warrener.core.pools import qualify_worker
-from warrener.core.redaction import redact_secrets
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.redaction import redact_secrets
 from warrener.messages.heartbeats import MAX_TARGET_ERROR_CHARS, Heartbeat
+from warrener.model.ids import new_instance_id
+from warrener.model.pools import qualify_worker
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime.messaging import get_login_pool
 from warrener.targets.provider import TargetProvider
 from warrener.worker.instance_context import WorkerPublisher

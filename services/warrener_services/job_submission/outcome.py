@@ -20,16 +20,16 @@ from typing import Final, NamedTuple, NoReturn
 from pydantic import BaseModel, ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_binary_size
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.function_pools import IMPORT_TIMEOUT_S
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
+from warrener_services.job_submission.building.job_builder import MISSING_ENVIRONMENT_MESSAGE
 
 _OVERDUE_IMPORT_NOTE = (
     f"; that includes the import of its module, which calls share only if it takes at most {IMPORT_TIMEOUT_S:g} s"
@@ -94,7 +94,7 @@ def get_job_output(
 
 
 def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader, redactor: SecretRedactor) -> None:
-    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.job`."""
+    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.task_process.job`."""
     if isinstance(status, JobLost) or status.exit_code != 1 or status.stop_reason is not None or status.out_of_memory:
         return
     try:
@@ -137,7 +137,7 @@ class UsedFiles(BaseModel):
     written: list[str] = []
     unwatched: list[str] = []
     own_variables: list[str] = []
-    """The variables for which it has not got its caller's value. See `warrener.sdk.caller_state`."""
+    """The variables for which it has not got its caller's value. See `warrener.sdk.caller.state`."""
 
 
 def get_used_files(output: Json) -> UsedFiles:

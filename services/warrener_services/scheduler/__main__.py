@@ -21,15 +21,15 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import Clock, SystemClock
 from warrener.core.concurrency import unwrap_single_error
-from warrener.db.base import BackupRestoreRecord
-from warrener.db.store import open_store
 from warrener.messages.encryption import get_public_key
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
-from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
 from warrener.scheduling.placement.strategies import get_placement_strategy
+from warrener_services.control_plane.db.base import BackupRestoreRecord
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db_startup import migrate_when_available
 from warrener_services.control_plane.monitoring import monitor_control_service
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.installation_metrics import InstallationMetrics

@@ -8,12 +8,12 @@ from datetime import datetime, timedelta
 from random import Random
 
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
-from warrener.core.ids import RunId, get_creation_key
-from warrener.db.base import BackupRestoreRecord
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.signing import SchedulerKeys
+from warrener.model.ids import RunId, get_creation_key
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
+from warrener_services.control_plane.db.base import BackupRestoreRecord
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 LEASE_MARGIN = timedelta(seconds=5)
 """Extra time that the scheduler waits after a lease expires. By then the worker has stopped the attempt on its own."""

@@ -52,14 +52,14 @@ from datetime import datetime
 
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.core.errors import InvalidMessageError
-from warrener.core.ids import RunId, RunIdempotencyKey
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody, decode
 from warrener.messages.control import MembershipUpdate, SchedulerWakeupMessage
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
+from warrener.model.ids import RunId, RunIdempotencyKey
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.dispatch.demand_publishing import publish_demand
 from warrener_services.scheduler.dispatch.dispatcher import dispatch_ready_tasks

@@ -33,7 +33,7 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork
 from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.targets.base import JobHandle, JobLost
 from warrener_plugins.hpc.batch.base import BatchSubmitUnconfirmed, BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner

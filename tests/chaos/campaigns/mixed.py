@@ -14,8 +14,8 @@ from tests.chaos.campaign import Campaign
 from tests.chaos.campaigns import server_failures
 from tests.chaos.campaigns.service_kills import kill_and_restart
 from tests.support.servers.virtual_hosts import VirtualHost
-from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import WorkerName
 
 SMALL_DISK_BYTES = 4 * 1024 * 1024
 

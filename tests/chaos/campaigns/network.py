@@ -9,7 +9,7 @@ from pathlib import Path
 from scripts.orchestrator.history.log import HistoryEntry, now_s
 from tests.chaos.campaign import Campaign
 from tests.support.servers.virtual_hosts import VirtualHost
-from warrener.core.ids import get_run_shard
+from warrener.model.ids import get_run_shard
 
 DETECTION_GOAL_S = 20.0
 RECOVERY_GOAL_S = 10.0

@@ -30,7 +30,7 @@ from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ServerError
 from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
-from warrener.core.pools import get_worker_pool
+from warrener.model.pools import get_worker_pool
 
 DESCRIPTION = "one of two worker pools is rotated, revoked and added again under load"
 MINUTES = 4.0

@@ -10,7 +10,7 @@ from scripts.orchestrator.history.log import HistoryEntry, now_s
 from scripts.orchestrator.history.recorder import GIVE_UP_S
 from tests.chaos.campaign import Campaign
 from tests.support.spool import tear_journal
-from warrener.core.ids import get_run_shard
+from warrener.model.ids import get_run_shard
 
 RECOVERY_GOAL_S = 5.0
 _OFFERED_PER_S = 4.0

@@ -26,7 +26,7 @@ from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork
 from tests.support.waiting import wait_until
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.runtime.logs import configure_logs
 from warrener.targets.base import Job, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
 from warrener.targets.host_checks import HostCommandResult

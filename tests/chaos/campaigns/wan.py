@@ -35,7 +35,7 @@ from tests.support.waiting import wait_until
 from warrener.broker.permissions import BrokerUser, build_definitions, get_pool_permissions
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import UnavailableError
-from warrener.core.ids import DEFAULT_PROJECT
+from warrener.model.ids import DEFAULT_PROJECT
 from warrener.packaging.uploads import read_directory
 
 DESCRIPTION = "a remote site works over TLS with 150 ms of delay each way, and is cut off twice for a minute"

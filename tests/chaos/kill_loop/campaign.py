@@ -26,9 +26,9 @@ from scripts.orchestrator.traffic import TrafficDriver
 from tests.chaos.kill_loop.installations import INSTALLATIONS, KillableInstallation
 from tests.support.waiting import wait_until
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.ids import RunId
-from warrener.db.base import Store
-from warrener.db.store import open_store
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 RECOVERY_TIMEOUT_S = 120.0
 """How long to wait for new work after a restart. This only detects a hang; the `kills` campaign reports the speed."""

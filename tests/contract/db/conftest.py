@@ -11,7 +11,7 @@ import pytest
 from tests.support.databases import POSTGRESQL, SHARDS, StoreFactory, open_database
 from tests.support.servers.external import POSTGRESQL_URL
 from tests.support.servers.postgresql import PostgreSQLServer
-from warrener.db.base import Store
+from warrener_services.control_plane.db.base import Store
 
 _DELETE_ALL_ROWS = """
 SET session_replication_role = replica;  -- Ignore foreign keys.

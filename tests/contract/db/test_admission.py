@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.support.databases import NOW, RUN, make_run_row, make_task_row
-from warrener.core.run_states import RunState
-from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
-from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
+from warrener.model.run_states import RunState
+from warrener.model.task_states import DeferredWaitType, TaskState
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand, RunAuditEntry
 
 SHARDS = range(16)
 

@@ -12,11 +12,11 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import FencedError
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.alerts import AlertFilter, NotificationRow, ProcessedAlerts
-from warrener.scheduling.alerts import Alert, AlertKind, Severity
+from warrener.model.alerts import Alert, AlertKind, Severity
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, NotificationRow, ProcessedAlerts
 
 FAILED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer", site="lab")
 BACK = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
@@ -248,7 +248,7 @@ async def test_unfinished_run_includes_time_of_last_progress(store: Store) -> No
 async def test_large_unfinished_runs_are_returned_in_smaller_pages(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener.db.queries.alerts._MAX_TASKS", 4)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.alerts._MAX_TASKS", 4)
     for n, number in enumerate((9, 2, 2, 1)):
         await add_run(store, str(n), *[{}] * number, accepted_at=NOW + n * timedelta(seconds=1))
     pages: list[int] = []

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from warrener.core.clock import SystemClock
-from warrener.db.base import Store
-from warrener.db.rows.audit import AuditEventFilter, AuditEventRow
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.audit import AuditEventFilter, AuditEventRow
 from warrener_services.scheduler.loop.retention import PURGE_BATCH_ROWS, RetentionCleaner, RetentionPolicy
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, DriverChanges
-from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, DriverChanges
+from warrener_services.control_plane.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 
 FIRST, SECOND, THIRD = (letter * 16 for letter in "abc")
 

@@ -10,10 +10,15 @@ from typing import Any
 import pytest
 
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, make_run_row
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, EventProcessorQueueChanges, RunChanges, RunCommandChanges
-from warrener.db.queries import retention
-from warrener.db.rows.events import (
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import (
+    ChangeSet,
+    EventProcessorQueueChanges,
+    RunChanges,
+    RunCommandChanges,
+)
+from warrener_services.control_plane.db.queries import retention
+from warrener_services.control_plane.db.rows.events import (
     ANY_KEY,
     EventProcessorInboxRow,
     RunWithLogicalTime,
@@ -21,10 +26,10 @@ from warrener.db.rows.events import (
     TaskWaitTopicRow,
     TaskWakeupRow,
 )
-from warrener.db.rows.run_commands import NewRunCommand
-from warrener.db.rows.runs import RunExclusionFilter
-from warrener.events.datasets import DatasetAnnouncement, announce
-from warrener.events.journal import EventJournal, open_journal
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunExclusionFilter
+from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
+from warrener_services.control_plane.events.journal import EventJournal, open_journal
 
 
 def with_journal(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:

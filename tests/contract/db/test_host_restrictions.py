@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
-from warrener.core.ids import InstanceId, WorkerName
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, WorkerFailureChanges
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.workers import WorkerCrashRow
-from warrener.scheduling.fleet.quarantine import HostQuarantine
+from warrener.model.ids import InstanceId, WorkerName
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, WorkerFailureChanges
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
+from warrener_services.control_plane.db.rows.workers import WorkerCrashRow
+from warrener_services.control_plane.rules.quarantine import HostQuarantine
 
 
 async def test_drains_are_stored_until_deleted(store: Store) -> None:

@@ -7,11 +7,14 @@ import asyncio
 import pytest
 
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, insert_tasks, make_run_row, make_task_row
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, LimitUsageChanges, RunChanges
-from warrener.db.rows.limits import (
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskState
+from warrener.scheduling.limits import LimitUse, SchedulerLimitShare
+from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, LimitUsageChanges, RunChanges
+from warrener_services.control_plane.db.rows.limits import (
     FairShareUsageRow,
     LimitedTaskCount,
     LimitRow,
@@ -19,9 +22,6 @@ from warrener.db.rows.limits import (
     TaskUsingLimit,
     TokenBucketRow,
 )
-from warrener.scheduling.limits import LimitUse, SchedulerLimitShare
-from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.task_policy import parse_policy
 
 
 async def test_limit_replaces_previous_one(store: Store) -> None:

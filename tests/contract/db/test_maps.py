@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.support.databases import RUN, insert_tasks, make_run_row, make_task_row
-from warrener.core.ids import TaskRef
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MapTaskChanges
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
+from warrener.model.ids import TaskRef
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, MapTaskChanges
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
 
 
 async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:

@@ -13,16 +13,16 @@ from sqlalchemy import Connection, event, insert
 
 from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_run_row, make_task_row
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import new_run_id
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskFlag, TaskRole, TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.queries import monitoring, runs
-from warrener.db.rows.monitoring import RunFailure, summarize_error
-from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
-from warrener.db.rows.tasks import EndedAttemptRow
-from warrener.db.tables import maps, run_annotations
+from warrener.model.ids import new_run_id
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_states import TaskFlag, TaskRole, TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.queries import monitoring, runs
+from warrener_services.control_plane.db.rows.monitoring import RunFailure, summarize_error
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener_services.control_plane.db.rows.tasks import EndedAttemptRow
+from warrener_services.control_plane.db.tables import maps, run_annotations
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 
 pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)

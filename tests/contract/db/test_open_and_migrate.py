@@ -14,12 +14,12 @@ from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, StoreFact
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.proxy import FaultyProxy
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunChanges
-from warrener.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
-from warrener.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
-from warrener.db.store import open_store
-from warrener.db.tables import installation, shards
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunChanges
+from warrener_services.control_plane.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db.tables import installation, shards
 
 pytestmark = pytest.mark.new_database
 
@@ -88,7 +88,7 @@ async def test_lost_response_times_out_quickly_and_discards_connection(
     postgresql: PostgreSQLServer, postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert _APPLY_TIMEOUT_S < 20
-    monkeypatch.setattr("warrener.db.postgresql._APPLY_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("warrener_services.control_plane.db.postgresql._APPLY_TIMEOUT_S", 1.0)
 
     def poll(tx: Transaction) -> tuple[None, ChangeSet]:
         tx.shards.list_all()

@@ -11,13 +11,18 @@ import pytest
 from tests.support.databases import NOW, RUN, StoreFactory, make_run_row
 from warrener.broker.base import Message
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import TaskRef
-from warrener.db.base import Store
-from warrener.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunCommandChanges
-from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
-from warrener.db.rows.tasks import TaskDurationRow
+from warrener.model.ids import TaskRef
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import (
+    AttemptChanges,
+    BrokerMessageChanges,
+    ChangeSet,
+    RunCommandChanges,
+)
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand, RunAuditEntry
+from warrener_services.control_plane.db.rows.tasks import TaskDurationRow
 
 
 async def test_inbox_remembers_handled_messages_until_purged(store: Store) -> None:

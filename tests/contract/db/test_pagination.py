@@ -12,16 +12,21 @@ from sqlalchemy import insert
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.errors import FencedError
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, GroupMembers, TaskChangeCursor, TaskFilter
-from warrener.db.scheduling_keys import encode_scheduling_key
-from warrener.db.tables import restore_points, tasks
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.runs import WorkflowDefinitionRow
+from warrener_services.control_plane.db.rows.tasks import (
+    ConditionalTaskUpdate,
+    GroupMembers,
+    TaskChangeCursor,
+    TaskFilter,
+)
+from warrener_services.control_plane.db.scheduling_keys import encode_scheduling_key
+from warrener_services.control_plane.db.tables import restore_points, tasks
 
 
 async def page(store: Store, **which: Any) -> tuple[list[int], int | None]:

@@ -14,15 +14,15 @@ import pytest
 from sqlalchemy import Connection, event
 
 from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_run_row, make_task_row
-from warrener.core.ids import RunId, new_run_id
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges
-from warrener.db.queries import runs
-from warrener.db.rows.events import DatasetReadRow, DatasetVersionRow
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
-from warrener.db.rows.tasks import TaskFilter
+from warrener.model.ids import RunId, new_run_id
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, MapTaskChanges, RunChanges
+from warrener_services.control_plane.db.queries import runs
+from warrener_services.control_plane.db.rows.events import DatasetReadRow, DatasetVersionRow
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener_services.control_plane.db.rows.tasks import TaskFilter
 from warrener_services.gateway.queries import datasets
 from warrener_services.gateway.queries.runs import build_run_detail, get_task
 

@@ -10,9 +10,13 @@ import pytest
 from sqlalchemy import Connection
 
 from tests.support.databases import POSTGRESQL, RUN
-from warrener.db.base import Store
-from warrener.db.queries.runs import _build_select_accepted, _build_select_filtered, _list_candidate_indexes
-from warrener.db.rows.runs import RunFilter
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.queries.runs import (
+    _build_select_accepted,
+    _build_select_filtered,
+    _list_candidate_indexes,
+)
+from warrener_services.control_plane.db.rows.runs import RunFilter
 
 pytestmark = pytest.mark.new_database
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from tests.contract.db.test_tasks import RUN, make_task_row
-from warrener.db.base import Store
-from warrener.db.changes import AttemptChanges, ChangeSet
-from warrener.db.rows.tasks import ResourceSuggestionRow
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet
+from warrener_services.control_plane.db.rows.tasks import ResourceSuggestionRow
 
 
 async def test_suggestions_are_merged_kept_apart_by_project_and_purged(store: Store) -> None:

@@ -6,10 +6,10 @@ import asyncio
 from typing import Any
 
 from tests.support.databases import DAY, NOW, RUN, StoreFactory
-from warrener.core.ids import RunId
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, ResultCacheChanges
-from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, ResultCacheChanges
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow, ResultUse
 
 
 def make_lease(key: str, ticket: str = "t", **fields: Any) -> ResultCacheEntryRow:

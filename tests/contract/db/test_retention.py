@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, make_run_row, make_task_row
-from warrener.core.ids import RunIdempotencyKey, TaskRef
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import (
+from warrener.model.ids import RunIdempotencyKey, TaskRef
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import (
     AttemptChanges,
     BrokerMessageChanges,
     ChangeSet,
@@ -22,12 +22,12 @@ from warrener.db.changes import (
     RunCommandChanges,
     TaskChanges,
 )
-from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.retention import ExpiredRow
-from warrener.db.rows.run_commands import NewRunCommand
-from warrener.db.rows.runs import RunFilter, RunRow, WorkflowDefinitionRow, build_annotations
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener_services.control_plane.db.rows.retention import ExpiredRow
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow, WorkflowDefinitionRow, build_annotations
+from warrener_services.control_plane.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow
+from warrener_services.control_plane.db.store import open_store
 
 
 async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **more: Any) -> RunRow:

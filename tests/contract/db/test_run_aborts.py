@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, TaskChanges
 
 RUN = make_run_row("k", state="running", tasks=3, unfinished=2)
 

@@ -16,14 +16,14 @@ from sqlalchemy import Connection
 
 from tests.support.databases import NOW
 from tests.support.run_shapes import make_mosaic, make_pipelines, simulate_run, to_groupable_tasks
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, TaskChanges
-from warrener.db.queries.run_graphs import RunGraphQueries
-from warrener.db.rows.run_graphs import AttemptColumns, TaskGroupingRow, get_revision
-from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
-from warrener.scheduling.task_groups import NO_GROUP, group_tasks
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, TaskChanges
+from warrener_services.control_plane.db.queries.run_graphs import RunGraphQueries
+from warrener_services.control_plane.db.rows.run_graphs import AttemptColumns, TaskGroupingRow, get_revision
+from warrener_services.control_plane.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate
+from warrener_services.control_plane.rules.task_groups import NO_GROUP, group_tasks
 from warrener_services.gateway.run_graphs import critical_path, snapshots
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 

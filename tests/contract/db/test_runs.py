@@ -11,12 +11,12 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import RunIdempotencyKey, get_creation_key, new_run_id
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.runs import RunFilter, WorkflowDefinitionRow, build_annotations
+from warrener.model.ids import RunIdempotencyKey, get_creation_key, new_run_id
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.runs import RunFilter, WorkflowDefinitionRow, build_annotations
 
 _rng = Random(1)
 
@@ -228,9 +228,9 @@ async def test_runs_are_found_by_parameters_and_outputs(store: Store) -> None:
 
 
 async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
-    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
-    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_TASKS", 10)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.runs.MAX_SEARCHED_RUNS", 3)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.runs.MAX_SEARCHED_RUNS", 3)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.runs.MAX_SEARCHED_TASKS", 10)
     rows = [
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), params=f'{{"n":{n}}}', tasks=6)
         for n in range(7)

@@ -9,12 +9,12 @@ import pytest
 
 from tests.support.databases import DAY, NOW, RUN, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import new_run_id
-from warrener.core.timezones import get_timezone
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
-from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, new_occurrence
+from warrener.formats.timezones import get_timezone
+from warrener.model.ids import new_run_id
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
+from warrener_services.control_plane.db.rows.runs import WorkflowDefinitionRow
+from warrener_services.control_plane.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, new_occurrence
 
 NAME = "default/w"
 FIRST = WorkflowDeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)

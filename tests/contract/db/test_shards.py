@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.databases import POSTGRESQL, SHARDS, StoreFactory
 from warrener.core.errors import FencedError
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.shards import SchedulerHeartbeatRow
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.shards import SchedulerHeartbeatRow
 
 
 async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:

@@ -10,17 +10,22 @@ import pytest
 
 from tests.support.databases import NOW, RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.errors import FencedError
-from warrener.core.ids import RunId, TaskRef, get_run_shard, new_run_id
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.base import Store
-from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, TaskChanges
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
-from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, EndedAttemptRow, TaskRow
+from warrener.model.ids import RunId, TaskRef, get_run_shard, new_run_id
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.scheduling.joins import ON_FAILED, EdgeCondition
 from warrener.scheduling.ordering import NEVER, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, TaskChanges
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener_services.control_plane.db.rows.tasks import (
+    AttemptUsageRow,
+    ConditionalTaskUpdate,
+    EndedAttemptRow,
+    TaskRow,
+)
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 
 
 @pytest.mark.parametrize("projects", [["default"], ["flora"], ["default", "flora"]])

@@ -12,13 +12,13 @@ import pytest
 
 from tests.support.databases import NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from warrener.core.errors import DependentWriteError, FencedError, StoreRejectedError, StoreUnavailableError
-from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges
-from warrener.db.rows.logs_and_messages import StaleReportRow
-from warrener.db.rows.runs import RunFilter
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.store import open_store
+from warrener.formats.timezones import MAX_DATETIME, MIN_DATETIME
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.logs_and_messages import StaleReportRow
+from warrener_services.control_plane.db.rows.runs import RunFilter
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
+from warrener_services.control_plane.db.store import open_store
 
 on_every_driver = pytest.mark.parametrize("url", ["sqlite", "in memory", "simulated", POSTGRESQL], indirect=True)
 """The two stores for tests run SQLite's queries, and differ from it only in their transactions."""

@@ -7,11 +7,11 @@ from typing import Any
 from unittest.mock import patch
 
 from warrener.api.admin import WorkerView
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Store, Transaction
-from warrener.db.queries import workers
-from warrener.db.rows.workers import WORKER_RETENTION, WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.queries import workers
+from warrener_services.control_plane.db.rows.workers import WORKER_RETENTION, WorkerRow
 from warrener_services.gateway.queries.workers import build_worker_views
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)

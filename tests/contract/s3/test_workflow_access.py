@@ -23,7 +23,7 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.s3.client import S3Client, S3Error, S3Object, split_url
 from warrener_plugins.s3.transfer import S3Transfer
-from warrener_services.job_submission.url_inputs import UrlInputFetcher
+from warrener_services.job_submission.inputs.url_inputs import UrlInputFetcher
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ import pytest
 
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.targets.environments.agent import EnvironmentAgent
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.targets.environments.host import BuildLogCallback, EnvironmentHost

@@ -10,8 +10,8 @@ from uuid import uuid4
 import pytest
 
 from warrener.core.errors import TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob, validate_output
+from warrener.formats.json_utils import Json
 from warrener.messages.sensors import SensorResult
 
 AdapterFactory = Callable[[], ExternalJobAdapter]

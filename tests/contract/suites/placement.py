@@ -13,6 +13,7 @@ from typing import ClassVar
 
 import pytest
 
+from warrener.model.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.placement.costs import (
     PlacementCandidate,
     PlacementNode,
@@ -23,7 +24,6 @@ from warrener.scheduling.placement.costs import (
     get_speed_cost_ms,
 )
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
-from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.placement.strategies import (
     PLACEMENT_STRATEGIES,
     IdenticalTaskGroup,

@@ -22,13 +22,13 @@ import pytest
 import pytest_asyncio
 
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system.host import get_uptime_s
 from warrener.files.base import JobHost
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry
 from warrener.files.workspace import WorkspacePlan, get_job_dir
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,

@@ -19,7 +19,6 @@ import pytest_asyncio
 
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     ObjectStoreTransfer,
@@ -30,6 +29,7 @@ from warrener.files.transfers.base import (
 )
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import RunId
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 

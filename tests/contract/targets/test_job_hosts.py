@@ -22,7 +22,7 @@ from warrener.targets.provider import TargetProvider
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider
 from warrener_services.job_submission.factory import open_remote_host
-from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.files.local_host import LocalJobHost
 
 
 class TestLocalJobHost(JobHostTestSuite):

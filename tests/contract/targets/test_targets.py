@@ -18,7 +18,7 @@ from tests.contract.suites.targets import TargetTestbed, TargetTestSuite
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.config.settings import Settings
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.local import LocalTarget
 from warrener.targets.sandbox import Sandbox
 

@@ -20,9 +20,9 @@ import pytest
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until_sync
 from warrener.api.runs import MAX_OUTPUT_ITEMS
-from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
+from warrener.config.state_directory import read_record
 from warrener.core.errors import ConflictError
 from warrener.local.resuming import RunStarter, StartedRun
 from warrener.local.run_progress.follower import RunFollower

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import warrener.worker  # noqa: F401 - Registers its crash points.
-import warrener_services.gateway.run_commands  # Registers its crash point.
+import warrener_services.gateway.runs.run_commands  # Registers its crash point.
 import warrener_services.scheduler.loop.crash_points  # noqa: F401 - Registers its crash points.
 from scripts.orchestrator import workflows
 from scripts.orchestrator.generator import LoadGenerator
@@ -30,13 +30,13 @@ from warrener.broker.factory import open_broker
 from warrener.broker.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.ids import RunId
-from warrener.db.base import Store
-from warrener.db.store import open_store
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.reports import ReportBatch
 from warrener.messages.submissions import SubmitMessage
+from warrener.model.ids import RunId
 from warrener.runtime.crash_points import CRASH_POINTS
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 RUNS = 12
 CRASH_WITHIN_S, END_WITHIN_S = 45.0, 40.0

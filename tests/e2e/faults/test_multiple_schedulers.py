@@ -23,9 +23,9 @@ from tests.support.sampling import SEED
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.timezones import SECOND
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.runs import RunFilter
+from warrener.formats.timezones import SECOND
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.runs import RunFilter
 
 SHARDS = 64
 END_WITHIN_S = 60.0

@@ -18,7 +18,7 @@ from warrener.files.transfers.base import TransferOwner
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener_services.job_submission.web_inputs import WebFiles
+from warrener_services.job_submission.inputs.web_inputs import WebFiles
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from tests.support.cluster_project import Project, open_project
 from tests.support.sampling import RUN_ALL, SEED
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import hold_start_lock, read_record
+from warrener.config.state_directory import hold_start_lock, read_record
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(1800)]
 

@@ -14,7 +14,7 @@ from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
 from tests.support.wheels import write_wheel
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 from warrener_services.cli.launch.other_hosts import request_handover
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]

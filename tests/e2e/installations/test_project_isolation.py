@@ -27,9 +27,9 @@ from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, NotFoundError
-from warrener.db.rows.alerts import EmailAddressRow
-from warrener.db.store import open_store
 from warrener.packaging.uploads import read_directory
+from warrener_services.control_plane.db.rows.alerts import EmailAddressRow
+from warrener_services.control_plane.db.store import open_store
 
 PROJECTS = ("ocean", "land")
 CANARY = f"canary{token_hex(8)}"

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 
 BLOCKING = """\
 workflow: blocking

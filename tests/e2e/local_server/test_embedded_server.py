@@ -22,7 +22,7 @@ import pytest
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.client.state_directory import connect_to_server, hold_start_lock, read_record
+from warrener.config.state_directory import connect_to_server, hold_start_lock, read_record
 from warrener.core.errors import InvalidSettingsError
 from warrener.local.embedded import connect, start_early
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE
@@ -332,7 +332,7 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
                 assert "Stopped `warrener up`" in terminal.check_output("down")
                 assert up.wait() == 0
         case "other host":
-            monkeypatch.setattr("warrener.client.state_directory.get_host_name", lambda: "login2")
+            monkeypatch.setattr("warrener.config.state_directory.get_host_name", lambda: "login2")
             with hold_start_lock(state):
                 assert connect_to_server(state) is None
         case "no socket":

@@ -19,8 +19,8 @@ from tests.support.servers.process import find_free_port
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener.client.local_server import LocalServerSession
-from warrener.client.state_directory import ServerRecord, read_record
 from warrener.config.config_file import load_configuration
+from warrener.config.state_directory import ServerRecord, read_record
 
 GATED = """\
 workflow: gated

@@ -18,9 +18,9 @@ from tests.support.terminal import Terminal
 from warrener.client.endpoints import return_values
 from warrener.client.sync_client import Client, Run
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.results import load_run_result
+from warrener.model.ids import DEFAULT_PROJECT
 from warrener.packaging.uploads import read_directory
 
 SOURCE = """\

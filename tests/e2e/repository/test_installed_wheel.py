@@ -24,7 +24,7 @@ from uv import find_uv_bin
 from tests.support.portable_path import WITHOUT_LINUX_NAMES, WITHOUT_PROC
 from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 from warrener.core.system.processes import ProcessStatus
 from warrener_services.env_setup.builders import pip_config
 

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.isolation import IsolationError, find_system_ssh, isolate_process
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import read_record
 from warrener.config.settings import Settings
+from warrener.config.state_directory import read_record
 from warrener.ssh.connections import SshConnectionPool
 
 ROOT = Path(__file__).parents[3]

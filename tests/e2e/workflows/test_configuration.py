@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.servers.slurm import SlurmServer
 from tests.support.terminal import Terminal
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.input_parsing import read_params
 

@@ -39,8 +39,8 @@ from tests.support.waiting import wait_until
 from warrener.broker.permissions import get_pool_permissions
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import FailureCause
-from warrener.db.store import open_store
 from warrener.targets.base import JobHandle
+from warrener_services.control_plane.db.store import open_store
 
 LARGE_BYTES = 1024 * 1024
 pytestmark = pytest.mark.containers

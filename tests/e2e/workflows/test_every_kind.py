@@ -13,7 +13,7 @@ from tests.support.servers.process import ManagedProcess
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.wheels import write_wheel
 from warrener import Client
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 
 pytestmark = pytest.mark.expensive
 

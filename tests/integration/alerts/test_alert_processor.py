@@ -25,17 +25,17 @@ from warrener.broker.topology import ALERTS_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
-from warrener.db.store import SqlStore, open_store
 from warrener.membership.base import GossipMember, MemberStatus
 from warrener.membership.membership_events import MembershipEvent, MembershipEventType
+from warrener.model.alerts import Alert, AlertKind
 from warrener.runtime.messaging import build_alert_message
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.processor import AlertProcessor
 from warrener_services.alerts.routing import load_alert_router
 from warrener_services.alerts.smtp import SmtpSender
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
+from warrener_services.control_plane.db.store import SqlStore, open_store
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),

@@ -11,21 +11,21 @@ from typing import Any
 import pytest
 
 from tests.support.gateway import set_run_state
-from warrener.core.ids import RunId, new_run_id
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.alerts import ProcessedAlerts
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.db.store import SqlStore, open_store
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import RunId, new_run_id
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.alerts import ProcessedAlerts
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener_services.control_plane.db.store import SqlStore, open_store
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 _rng = Random(1)

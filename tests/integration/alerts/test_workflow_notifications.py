@@ -25,19 +25,19 @@ from warrener.broker.memory import MemoryBroker
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import INTERRUPTED
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
-from warrener.db.rows.run_commands import OPERATOR_CANCEL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
+from warrener.model.run_states import INTERRUPTED
 from warrener.scheduling.ordering import NEVER
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.processor import AlertProcessor
 from warrener_services.alerts.routing import load_alert_router
 from warrener_services.alerts.smtp import SmtpSender
-from warrener_services.gateway import notify_checks
-from warrener_services.gateway.email_addresses import store_email_address
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.alerts import EmailAddressRow, NotificationRow
+from warrener_services.control_plane.db.rows.run_commands import OPERATOR_CANCEL_DETAIL, NewRunCommand
+from warrener_services.gateway.oidc.email_addresses import store_email_address
+from warrener_services.gateway.runs import notify_checks
 
 ADA, EVE = "ada@example.org", "eve@example.org"
 SHARED = {"listen": "http://127.0.0.1:8000"}

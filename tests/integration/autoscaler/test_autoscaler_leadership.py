@@ -16,10 +16,10 @@ from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.ids import new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
 from warrener.messages.events import AlertMessage
+from warrener.model.ids import new_token
 from warrener_plugins.autoscaler import service as turn
 from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, ScalingGroupConfig
 from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers

@@ -24,8 +24,8 @@ from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DEAD_LETTER_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db.store import open_store
 from warrener_services.cli.doctor import broker_and_database
+from warrener_services.control_plane.db.store import open_store
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.serf]
 

@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.db.store import open_store
 from warrener.messages.signing import create_keys
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.data_staging import __main__ as data_staging
 from warrener_services.scheduler import __main__ as scheduler
 

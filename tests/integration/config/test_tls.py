@@ -18,8 +18,8 @@ from tests.support.waiting import wait_until, wait_until_sync
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import SUBMISSIONS_QUEUE
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
-from warrener.db.store import open_store
 from warrener.messages.signing import create_keys
+from warrener_services.control_plane.db.store import open_store
 
 
 @pytest.fixture

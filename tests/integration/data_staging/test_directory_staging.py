@@ -20,12 +20,12 @@ from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
 from warrener.files.transfers.receiver import IncomingFile
+from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.file import LocalTransfer

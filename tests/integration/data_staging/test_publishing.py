@@ -13,12 +13,12 @@ from tests.contract.suites.transfers import read_file
 from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.files.transfers import receiver
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.sensors import SensorCheck
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes

@@ -27,12 +27,12 @@ from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.files.transfers.base import TransferSourceFile
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener_plugins.s3.client import S3Client
 from warrener_services.data_staging.executor import StageExecutor

@@ -20,8 +20,8 @@ from tests.support.ssh import cut_connections
 from tests.support.transfers import deliver_file, fetch_file
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import RunId
 from warrener.ssh.connections import SshConnectionPool
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 

@@ -21,17 +21,17 @@ from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.json_utils import Json
-from warrener.core.sizes import format_size
-from warrener.core.task_kinds import TaskKind
 from warrener.files.base import MissingContentError
 from warrener.files.transfers.base import SensorFileStatus
 from warrener.files.transfers.confined_paths import open_source
 from warrener.files.workspace import open_store
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_size
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.file import FileUrlTransfer

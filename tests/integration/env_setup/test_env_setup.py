@@ -11,11 +11,11 @@ import pytest
 from tests.contract.suites.environment_builders import open_local_host
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.environments.base import EnvironmentRequest
 from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.worker.environment_executor import EnvironmentTaskExecutor

@@ -32,7 +32,7 @@ from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.targets import create_provider
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
-from warrener_services.job_submission.job_builder import activate_environment
+from warrener_services.job_submission.building.job_builder import activate_environment
 
 
 @pytest.fixture

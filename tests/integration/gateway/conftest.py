@@ -11,8 +11,8 @@ import pytest
 from tests.support.gateway import make_http_client, make_settings, run_gateway
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.db.base import Store
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 
 @pytest.fixture

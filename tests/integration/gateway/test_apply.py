@@ -16,7 +16,7 @@ from tests.support.gateway import make_settings, run_gateway
 from warrener.api.kinds import KINDS, list_kinds
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, NotFoundError
-from warrener.db.base import Store
+from warrener_services.control_plane.db.base import Store
 
 DEFINITIONS: dict[str, list[Any]] = {
     "user": [{}, {"admin": True}],

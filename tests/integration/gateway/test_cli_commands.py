@@ -21,16 +21,16 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Store
-from warrener.db.changes import BrokerMessageChanges, ChangeSet
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.model.task_kinds import TaskKind
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.formatting.terminal import print_error
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import BrokerMessageChanges, ChangeSet
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 CliInvoker = Callable[..., Awaitable[Result]]
 BEAT = Heartbeat(

@@ -11,10 +11,10 @@ import pytest
 from tests.support.gateway import NOW, set_run_state
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import InvalidRequestError
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import ProcessedAlerts
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.alerts import ProcessedAlerts
 
 WORKFLOW = {"workflow": "sums", "schedule": "0 5 * * *", "tasks": {"sum": {"shell": "cat data"}}}
 ALERT = Alert(AlertKind.UPGRADE, "workflow default/sums", "Deploy it again.", project="default")

@@ -14,8 +14,8 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import OverloadedError
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
 
 
 async def test_submit_and_status_work_without_broker(tmp_path: Path) -> None:

@@ -23,15 +23,15 @@ from warrener.core.errors import (
     TaskFailedError,
     WarrenerError,
 )
-from warrener.core.ids import get_creation_key
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Store
-from warrener.db.rows.workers import WorkerRow
-from warrener.db.store import open_store
-from warrener.db.tables import restore_points
 from warrener.messages.base import encode
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat
+from warrener.model.ids import get_creation_key
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.workers import WorkerRow
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.db.tables import restore_points
 
 
 async def test_run_is_found_by_id_prefix(client: AsyncClient) -> None:

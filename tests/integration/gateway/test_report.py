@@ -18,12 +18,12 @@ from tests.support.servers.process import HOST, find_free_port
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.rows.logs_and_messages import LogChunkRow
-from warrener.db.store import open_store
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener_services.cli.__main__ import app
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.timeline import render_timeline
 

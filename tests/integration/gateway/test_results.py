@@ -16,11 +16,11 @@ from warrener.api.runs import RunResult, SubmittedRun
 from warrener.client.async_client import AsyncClient
 from warrener.client.remote_function import prepare_call
 from warrener.core.errors import ConflictError, GatewayUnavailableError
-from warrener.core.task_states import TaskState
-from warrener.db import tables
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
-from warrener.db.rows.run_commands import NewRunCommand
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db import tables
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 from warrener_services.gateway.queries import runs as run_queries
 
 

@@ -22,18 +22,18 @@ from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_inbox_queue
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import InvalidRequestError, NotFoundError
-from warrener.db.rows.pools import PoolDirectory
 from warrener.files import requests
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.uploads import UploadStore
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import MAX_LAYERS, InputQuery, Layer
-from warrener_services.gateway import run_reader
-from warrener_services.gateway.contents import GatewayStore
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_files
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.state.contents import GatewayStore
+from warrener_services.gateway.storage import run_reader
+from warrener_services.gateway.storage.site_files import SiteFileClient
 
 RUN = "0123456789abcdef"
 

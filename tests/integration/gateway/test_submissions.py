@@ -17,11 +17,11 @@ from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import get_run_shard
-from warrener.db.base import Store
-from warrener.db.store import SqlStore
 from warrener.messages.base import decode
 from warrener.messages.control import SchedulerWakeupMessage
+from warrener.model.ids import get_run_shard
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import SqlStore
 
 
 async def test_accepted_run_is_committed_before_response(client: AsyncClient, store: Store) -> None:

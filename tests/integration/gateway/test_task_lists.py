@@ -13,15 +13,15 @@ from tests.support.databases import make_run_row, make_task_row
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
-from warrener.db.queries import tasks as queries
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate
-from warrener.scheduling.stored_spec import StoredSpec
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
 from warrener_services.cli.__main__ import app
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
+from warrener_services.control_plane.db.queries import tasks as queries
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 
 
 @pytest.fixture

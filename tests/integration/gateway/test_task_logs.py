@@ -14,14 +14,14 @@ from tests.support.databases import make_run_row, make_task_row
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChanges
-from warrener.db.rows.logs_and_messages import LogChunkRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, MAX_LOG_HEAD_CHARS
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskState
 from warrener_services.cli.__main__ import app
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate
 from warrener_services.gateway.queries.logs import build_log_page
 from warrener_services.gateway.queries.runs import find_log_source
 

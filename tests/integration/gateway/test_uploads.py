@@ -24,8 +24,6 @@ from warrener.api.uploads import CHUNK_BYTES
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, TaskFailedError
-from warrener.db.base import Store
-from warrener.db.store import open_store
 from warrener.files.base import ProgressReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry, Manifest
@@ -34,6 +32,8 @@ from warrener.files.uploads import UploadStore
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import UploadDownloadLink
 from warrener.packaging.uploads import Upload, read_directory
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 DATA = os.urandom(CHUNK_BYTES + 1_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()

@@ -8,11 +8,11 @@ import pytest
 
 from warrener import AsyncClient
 from warrener.core.errors import InvalidRequestError
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Store
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.loader import load_workflow
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 
 async def advertise(store: Store, *roots: str, kind: TaskKind = TaskKind.JOB) -> None:

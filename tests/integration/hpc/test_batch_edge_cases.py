@@ -22,7 +22,7 @@ from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.waiting import wait_until
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import (
     Job,

@@ -20,7 +20,7 @@ from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_targ
 from tests.support.ssh import close_hosts, make_remote_target
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets.base import (
     Job,
     JobActive,

@@ -15,7 +15,7 @@ from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, make_batch_target
 from tests.support.waiting import wait_until
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.base import Job, JobHandle, JobLost, JobResources
 
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"

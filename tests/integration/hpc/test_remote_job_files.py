@@ -21,7 +21,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import MissingContentError
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
-from warrener_services.job_submission.follower import LOG_POLL_INTERVAL_S, MAX_REMOTE_POLL_INTERVAL_S
+from warrener_services.job_submission.attempts.follower import LOG_POLL_INTERVAL_S, MAX_REMOTE_POLL_INTERVAL_S
 
 MB, MIB = 1_000_000, 1024 * 1024
 DATA = os.urandom(2 * MB)

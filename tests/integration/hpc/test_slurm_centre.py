@@ -21,8 +21,8 @@ from tests.support.slurm_centre import run_centre
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.core.pilots import PilotConfig
 from warrener.core.shell_and_paths import build_script_command
+from warrener.model.pilots import PilotConfig
 from warrener.targets.base import (
     AfterCommand,
     CheckpointConfig,

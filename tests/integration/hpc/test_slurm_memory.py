@@ -18,7 +18,7 @@ from tests.contract.suites.targets import REF, start_job, wait_for_end
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.base import Job, JobResources
 
 TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=60)

@@ -21,16 +21,16 @@ from tests.support.servers.sshd import SshServer
 from tests.support.slurm import make_batch_target
 from tests.support.ssh import make_ssh_settings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.base import MissingContentError
 from warrener.files.workspace import open_store
 from warrener.messages.files import InputQuery, Layer
+from warrener.model.ids import DEFAULT_PROJECT
 from warrener.packaging.uploads import Upload
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
 from warrener.workflows.job_inputs import MAX_ARGUMENT_FILES
 from warrener_services.job_submission.factory import open_executor
-from warrener_services.job_submission.functions import PRIVATE_DIRECTORY_WARNING
+from warrener_services.job_submission.kinds.functions import PRIVATE_DIRECTORY_WARNING
 
 SOURCE = """\
 import glob, logging, os, sys

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
-from warrener_services.job_submission import follower
+from warrener_services.job_submission.attempts import follower
 
 
 async def run_job(worker: JobExecutorHarness, project: Path, n: int) -> None:

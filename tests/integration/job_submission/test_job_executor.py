@@ -18,13 +18,13 @@ from tests.support.attempts import get_command_pid
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
 from warrener.messages.usage_and_progress import RequestedResources
+from warrener.model.ids import AttemptRef
 from warrener.targets import attempt_dir, local
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.models import ActiveAttempt
-from warrener_services.job_submission.logs import FullLogStore
+from warrener_services.job_submission.attempts.logs import FullLogStore
 
 WAIT_FOR_GO = "while [ ! -e go ]; do sleep 0.02; done"
 

@@ -23,7 +23,7 @@ from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
-from warrener_services.job_submission import finisher
+from warrener_services.job_submission.attempts import finisher
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'
 

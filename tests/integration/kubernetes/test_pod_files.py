@@ -15,10 +15,10 @@ import pytest
 from tests.contract.suites.stores import write_contents
 from tests.support.servers.s3 import ACCESS_KEY, SECRET_KEY, Bucket
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
 from warrener.files.manifest import Entry
 from warrener.files.workspace import CollectedOutputs, WorkspacePlan, get_job_dir
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import Job
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.job_host import PodHost, check_storage, parse_report

@@ -16,8 +16,6 @@ from tests.support.servers.process import find_free_port
 from tests.support.waiting import wait_until
 from warrener.config.dynamic import DYNAMIC_SETTINGS, get_effective_settings
 from warrener.config.settings import Settings
-from warrener.db.backup import back_up_store, restore_store
-from warrener.db.store import open_store
 from warrener.membership.factory import open_membership
 from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.live_config import (
@@ -29,6 +27,8 @@ from warrener.membership.serf.membership import SerfMembership
 from warrener.membership.tags import CONFIG_VERSION_TAG
 from warrener.messages.signing import create_keys, encode_signed, read_signer, read_verifier
 from warrener.runtime.config_sync import apply_dynamic_config
+from warrener_services.control_plane.db.backup import back_up_store, restore_store
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gossip.discovery_and_config import LiveConfigReader, broadcast_config
 
 WITHIN_S = 30.0

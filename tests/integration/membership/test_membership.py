@@ -15,15 +15,15 @@ from tests.support.servers.serf import SerfAgent
 from warrener.api.admin import WorkerView
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import get_control_queue
-from warrener.core.ids import WorkerName
-from warrener.core.task_kinds import TaskKind
 from warrener.membership.factory import open_membership
 from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat
+from warrener.model.ids import WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.host.tag_publisher import GossipTagPublisher
-from warrener_services.gateway.cluster_status import GossipMemberRegistry
+from warrener_services.gateway.state.cluster_status import GossipMemberRegistry
 from warrener_services.gossip.membership_publisher import MembershipPublisher
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 

@@ -19,7 +19,7 @@ import pytest
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.rabbitmq import RabbitMQNode
 from warrener import Client
-from warrener.core.ids import new_run_id
+from warrener.model.ids import new_run_id
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 EXAMPLE_WORKFLOW = {

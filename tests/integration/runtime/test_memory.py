@@ -15,7 +15,7 @@ from tests.support.function_worker import load_app
 from tests.support.servers.embedded import start_embedded
 from tests.support.waiting import wait_until
 from warrener import AsyncClient, GatewayUnavailableError
-from warrener.scheduling import stored_spec
+from warrener_services.control_plane.rules import stored_spec
 
 pytestmark = pytest.mark.slow
 

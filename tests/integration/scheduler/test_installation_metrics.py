@@ -15,7 +15,7 @@ from tests.support.metrics import Scrape
 from tests.support.scheduler_harness import memory_store, migrated_engine
 from tests.support.waiting import wait_until
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import Transaction
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.scheduler.loop import installation_metrics
 from warrener_services.scheduler.loop.installation_metrics import InstallationMetrics, read_installation_samples
 

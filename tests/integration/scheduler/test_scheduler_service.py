@@ -27,15 +27,6 @@ from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError
-from warrener.core.ids import InstanceId, RunId, RunIdempotencyKey, WorkerName, get_run_shard
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
-from warrener.db.changes import BrokerMessageChanges, ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.runs import RunFilter
-from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
@@ -50,10 +41,19 @@ from warrener.messages.signing import (
     SubmissionSigningKey,
 )
 from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
+from warrener.model.ids import InstanceId, RunId, RunIdempotencyKey, WorkerName, get_run_shard
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.runtime.messaging import build_inbox_message
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.changes import BrokerMessageChanges, ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunFilter
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.handlers import database_polling

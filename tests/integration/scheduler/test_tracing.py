@@ -19,8 +19,8 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from tests.support.servers.collector import ReceivedSpan, TraceCollector
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause
-from warrener.core.trace_ids import compute_trace_id
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.trace_ids import compute_trace_id
 from warrener_services.scheduler.loop import span_exporter, tracing
 from warrener_services.scheduler.loop.tracing import is_tracing_requested, open_span_exporter
 

@@ -15,11 +15,11 @@ from tests.support.ssh import get_noisy_sshd, replace_program
 from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
-from warrener.core.ids import InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.files.transfers.base import TransferSourceFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 

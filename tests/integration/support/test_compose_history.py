@@ -13,9 +13,9 @@ from tests.chaos.compose.campaign import collect_history
 from tests.chaos.compose.docker import Container
 from tests.support.databases import make_run_row, make_task_row
 from tests.support.servers.postgresql import PostgreSQLServer
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
-from warrener.db.store import open_store
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener_services.control_plane.db.store import open_store
 
 pytestmark = pytest.mark.postgresql
 

@@ -16,17 +16,17 @@ from tests.support.plugins import register_plugin
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.ids import AttemptRef, WorkerName
-from warrener.core.json_utils import Json, dump_json
+from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, WorkerName
 from warrener.targets.base import Job, JobFinished, JobHandle, JobOutputChunk, JobStatus, Target
 from warrener.targets.provider import TargetProvider, TargetTypeConfig
 from warrener.worker.targets import create_provider
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import parse_targets_config
 from warrener_services.cli.doctor.targets import check_target, check_target_host
+from warrener_services.control_plane.configuration.target_plans import apply_targets
 from warrener_services.job_submission.factory import open_executor
 
 DOCS = Path(__file__).parents[3] / "docs"

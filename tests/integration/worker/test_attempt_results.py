@@ -15,9 +15,9 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import AttemptRef
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 
 

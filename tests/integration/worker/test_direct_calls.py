@@ -17,9 +17,9 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.json_utils import Json
 from warrener.messages.reports import AttemptOutcome, ReportBatch
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 
 

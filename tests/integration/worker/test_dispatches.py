@@ -17,8 +17,8 @@ from tests.support.worker_harness import (
 )
 from warrener.broker import topology
 from warrener.broker.base import BrokerDelivery
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import ClaimBatch
+from warrener.model.task_kinds import TaskKind
 
 
 @virtual_time

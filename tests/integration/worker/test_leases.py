@@ -19,7 +19,7 @@ from tests.support.worker_harness import (
 )
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.usage_and_progress import ProgressReport
-from warrener.scheduling.attempt_progress import update_progress
+from warrener.model.attempt_progress import update_progress
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.transfers import TransferSuspension
 

@@ -15,8 +15,8 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import LogBatch, ReportBatch
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 
 

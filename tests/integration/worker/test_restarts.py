@@ -21,11 +21,11 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
-from warrener.core.ids import AttemptRef, InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ReportBatch
+from warrener.model.ids import AttemptRef, InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.runtime import crash_points
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.persistence.spool import WorkerStorage

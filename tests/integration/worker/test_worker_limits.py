@@ -16,11 +16,11 @@ from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import BrokerBlockedError
-from warrener.core.ids import AttemptRef, InstanceId, WorkerName
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, LogChunk, ReportBatch
+from warrener.model.ids import AttemptRef, InstanceId, WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext

@@ -19,9 +19,9 @@ from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.spool import list_spooled, tear_journal
 from tests.support.worker_harness import FakeScheduler
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.signing import create_keys, read_keys
+from warrener.model.task_kinds import TaskKind
 
 pytestmark = pytest.mark.rabbitmq
 

@@ -13,11 +13,16 @@ import warrener
 import warrener_services
 
 LOW_LIMITS: dict[str, dict[str, float]] = {
-    "warrener/sdk/driver.py": {"MAX_TURN_CALLS": 1, "_MAX_TURN_BYTES": 2_000, "_MAX_EDGES": 2, "_MAX_COROUTINES": 1},
-    "warrener/sdk/driver_process.py": {"_MAX_WRITE_BYTES": 64},
-    "warrener/sdk/file_access.py": {"_MAX_ENTRIES": 3, "_MAX_REPORT_BYTES": 40},
+    "warrener/sdk/workflow_function/driver.py": {
+        "MAX_TURN_CALLS": 1,
+        "_MAX_TURN_BYTES": 2_000,
+        "_MAX_EDGES": 2,
+        "_MAX_COROUTINES": 1,
+    },
+    "warrener/sdk/workflow_function/driver_process.py": {"_MAX_WRITE_BYTES": 64},
+    "warrener/sdk/watching/file_access.py": {"_MAX_ENTRIES": 3, "_MAX_REPORT_BYTES": 40},
     "warrener/runner/function_server.py": {"_IDLE_TIMEOUT_S": 0.2},
-    "warrener/sdk/serialization.py": {"INLINE_BYTES": 200, "INLINE_ITEM_BYTES": 20, "_MAX_FIELDS": 2},
+    "warrener/sdk/values/serialization.py": {"INLINE_BYTES": 200, "INLINE_ITEM_BYTES": 20, "_MAX_FIELDS": 2},
     "warrener/sdk/storage.py": {"CHUNK_BYTES": 512},
     "warrener/files/manifest.py": {"_MAX_MERGED_ENTRIES": 2},
     "warrener/files/digests.py": {"MIN_REMEMBERED_BYTES": 1},
@@ -25,7 +30,7 @@ LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/workflows/planning/plan.py": {"_MAX_INLINE_BYTES": 1},
     "warrener/messages/heartbeats.py": {"MAX_LISTED_DRIVERS": 1},
     "warrener/scheduling/drivers.py": {"DRIVER_MEMORY_SHARE": 0.0001},
-    "warrener_services/job_submission/functions.py": {"_ENV_VALUE_CHARS": 200},
+    "warrener_services/job_submission/kinds/functions.py": {"_ENV_VALUE_CHARS": 200},
     "warrener_services/scheduler/lifecycle/python.py": {"_PAGE_ENTRIES": 2, "_PAGE_BYTES": 500},
 }
 """The new values of constants, by module. Limits above which Warrener rejects something with an error are left out."""

@@ -38,7 +38,7 @@ from tests.reference.python.project_comparison import (
 from tests.reference.python.project_generator import Project, generate_project
 from tests.support.waiting import wait_until_sync
 from warrener import Client, TaskFailedError, UnavailableError, WarrenerError
-from warrener.client.state_directory import read_record
+from warrener.config.state_directory import read_record
 from warrener.local.results import load_run_result
 
 _TIMEOUT_S = 120.0

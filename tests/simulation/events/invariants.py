@@ -10,7 +10,7 @@ from typing import Any
 from tests.simulation.events.producers import OUTCOMES, RAW, SUBSCRIPTION_TOPIC
 from tests.simulation.loop import SimLoop
 from tests.simulation.store import START_TIME
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
+from warrener.model.task_states import FINAL_TASK_STATES, TaskFlag
 
 _MAX_CLOCK_SKEW_S = 6
 _MET = {

@@ -21,15 +21,15 @@ from warrener.api.datasets_and_events import (
     TaskCallbackRequest,
 )
 from warrener.core.errors import UnavailableError
-from warrener.core.json_utils import dump_json
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
-from warrener.events.journal import open_journal
-from warrener.events.workflow_links import link_workflow
+from warrener.formats.json_utils import dump_json
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.triggers import parse_sources
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
+from warrener_services.control_plane.events.journal import open_journal
+from warrener_services.control_plane.events.workflow_links import link_workflow
+from warrener_services.control_plane.runs.run_admission import build_definition_row
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion, subscriptions
 from warrener_services.gateway.kinds import events

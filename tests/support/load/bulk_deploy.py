@@ -8,12 +8,16 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
-from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.schedule import serialize_schedule
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, ScheduleChanges
+from warrener_services.control_plane.db.rows.schedules import (
+    WorkflowDeploymentRow,
+    build_schedule_name,
+    get_schedule_shard,
+)
+from warrener_services.control_plane.runs.run_admission import build_definition_row
 
 
 async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]], since: datetime) -> list[str]:

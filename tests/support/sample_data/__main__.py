@@ -34,15 +34,15 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.ids import get_run_shard
-from warrener.db import tables
-from warrener.db.base import Store, Transaction
-from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
+from warrener.model.ids import get_run_shard
 from warrener.runtime.service import run_until_stopped
 from warrener.targets.local import stop_all_jobs
 from warrener.worker.functions.worker import load_apps
+from warrener_services.control_plane.db import tables
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.data_staging.__main__ import run as run_staging_worker
 from warrener_services.gossip.__main__ import run as run_gossip
 from warrener_services.job_submission.__main__ import run as run_job_worker

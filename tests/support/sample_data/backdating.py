@@ -24,10 +24,10 @@ from sqlalchemy import (
     update,
 )
 
-from warrener.core.ids import get_creation_key
-from warrener.db import tables
 from warrener.messages.usage_and_progress import ResourceUsage
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import get_creation_key
+from warrener_services.control_plane.db import tables
 
 _DURATIONS = {
     "variant-calling": timedelta(minutes=95),

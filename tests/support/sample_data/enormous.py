@@ -15,22 +15,28 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, Literal
 
-from warrener.core.ids import InstanceId, RunId, WorkerName
-from warrener.core.json_utils import dump_json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, RunChanges, TaskChanges
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
-from warrener.db.rows.run_graphs import TaskGroupingRow
-from warrener.db.rows.runs import RunRow, build_annotations
-from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.files import TaskFiles
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import InstanceId, RunId, WorkerName
+from warrener.model.run_states import RunState
+from warrener.model.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.maps import MIN_ACTIVE_ITEMS
-from warrener.scheduling.stored_spec import StoredSpec
 from warrener.workflows.planning.definition import WorkflowDefinition, _compute_digest
-from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import (
+    AttemptChanges,
+    ChangeSet,
+    MapTaskChanges,
+    RunChanges,
+    TaskChanges,
+)
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener_services.control_plane.db.rows.run_graphs import TaskGroupingRow
+from warrener_services.control_plane.db.rows.runs import RunRow, build_annotations
+from warrener_services.control_plane.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
+from warrener_services.control_plane.runs.run_admission import build_definition_row, build_run_row
 from warrener_services.scheduler.lifecycle.expansion import RunExpansionInput, plan_in_chunks
 from warrener_services.scheduler.lifecycle.maps import get_item_policy
 

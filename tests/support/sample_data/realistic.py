@@ -12,7 +12,7 @@ from warrener.api.runs import RunPage
 from warrener.broker.base import Broker, Message
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
-from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.model.run_states import FINAL_RUN_STATES
 from warrener.workflows.yaml_reader import parse_yaml
 
 T = TypeVar("T")

@@ -10,8 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
-from warrener.db.rows.alerts import AlertRow, NotificationRow
-from warrener.scheduling.alerts import Alert, AlertKind, Severity
+from warrener.model.alerts import Alert, AlertKind, Severity
 from warrener_services.alerts.grouping import (
     MAX_LISTED_ALERTS,
     IncidentDigest,
@@ -21,6 +20,7 @@ from warrener_services.alerts.grouping import (
     group_into_notifications,
 )
 from warrener_services.alerts.routing import AlertDestination, QuietHours
+from warrener_services.control_plane.db.rows.alerts import AlertRow, NotificationRow
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 WINDOW = timedelta(minutes=5)

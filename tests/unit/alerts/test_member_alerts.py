@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from warrener.core.task_kinds import TaskKind
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
 from warrener.membership.membership_events import (
     MembershipEvent,
@@ -15,7 +14,8 @@ from warrener.membership.membership_events import (
     apply_membership_change,
 )
 from warrener.membership.tags import QUERY_ONLY_TAG, WorkerGossipTag, format_worker_tag
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.task_kinds import TaskKind
 from warrener_services.alerts.health_alerts import (
     MembershipAlertTracker,
     OutageAlertTracker,

@@ -19,9 +19,9 @@ from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
-from warrener.db.rows.alerts import AlertFilter, AlertRow
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, AlertRow
 from warrener_services.gossip.membership_publisher import MembershipPublisher
 
 pytestmark = pytest.mark.expensive

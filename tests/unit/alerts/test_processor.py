@@ -15,11 +15,11 @@ from tests.support.alerting import SETTINGS, AlertingTestbed, FlakyStore, hang, 
 from tests.support.scheduler_harness import FakeWorker
 from tests.support.worker_harness import run_in_virtual_time
 from warrener.config.settings import Settings
-from warrener.db.rows.workers import WorkerRow
+from warrener.model.alerts import Alert, AlertKind
 from warrener.runtime.messaging import build_alert_message
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.alerts.grouping import IncidentDigest
 from warrener_services.alerts.smtp import NotificationSendResult
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 pytestmark = pytest.mark.expensive
 

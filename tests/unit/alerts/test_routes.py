@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from warrener.config.dynamic import set_overrides
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.scheduling.alerts import ALERT_KIND_INFO, OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener.model.alerts import ALERT_KIND_INFO, OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener_services.alerts.routing import (
     AlertRoute,
     AlertRouter,

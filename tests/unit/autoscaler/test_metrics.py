@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from warrener.api.admin import WorkerView
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
+from warrener.model.task_kinds import TaskKind
 from warrener_plugins.autoscaler.demand_tracker import HEARTBEAT_TTL_S, DemandTracker
 from warrener_plugins.autoscaler.drivers.base import ScalingGroupMembers
 from warrener_plugins.autoscaler.policy import ScalingGroupLoad

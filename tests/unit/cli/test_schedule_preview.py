@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError
+from warrener.formats.durations import parse_duration
 from warrener.workflows.yaml_reader import parse_yaml
 from warrener_services.cli.__main__ import app
 

@@ -21,8 +21,8 @@ from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.client.responses import ConnectError, HttpResponse
-from warrener.client.state_directory import SERVER_LOCK, ServerRecord
 from warrener.client.sync_client import Client
+from warrener.config.state_directory import SERVER_LOCK, ServerRecord
 from warrener.core.errors import (
     ConflictError,
     GatewayUnavailableError,

@@ -9,8 +9,8 @@ import pytest
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.pilots import PilotConfig
 from warrener.local.embedded import PilotsFlag, apply_target_flags, connect
+from warrener.model.pilots import PilotConfig
 from warrener_services.cli.launch.target_workers import get_target_name
 
 

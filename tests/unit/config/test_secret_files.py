@@ -98,7 +98,7 @@ def test_group_readable_file_and_world_readable_mounted_secret_are_accepted(
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "abc", 0o640)))
     assert Settings.read().token == "abc"
     (tmp_path / "token").chmod(0o444)
-    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
+    monkeypatch.setattr("warrener.fs.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
     assert Settings.read().token == "abc"
 
 
@@ -111,7 +111,7 @@ def test_mounted_workflow_secret_may_link_only_into_its_own_directory(
     (directory / "outside").symlink_to(_write_file(tmp_path / "dispatch.key", "abc", 0o644))
     with pytest.raises(TaskFailedError):
         read_secret("secret://inside", directory, Path())
-    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
+    monkeypatch.setattr("warrener.fs.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
     assert read_secret("secret://inside", directory, Path()) == "abc"
     with pytest.raises(TaskFailedError):
         read_secret("secret://outside", directory, Path())

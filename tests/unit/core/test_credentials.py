@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.redaction import redact_secrets, redact_urls, strip_credentials
-from warrener.db.store import parse_database_url
+from warrener.formats.redaction import redact_secrets, redact_urls, strip_credentials
 from warrener.membership.discovery import apply_discovered_addresses
 from warrener.runtime.logs import hide_passwords
 from warrener_services.cli.settings_reference import format_value
+from warrener_services.control_plane.db.store import parse_database_url
 from warrener_services.gossip.discovery_and_config import get_installation_addresses
 
 ACCEPTED = ["sesame", "ses/ame", "/ses/ame/", "ses?ame", "ses#ame", "ses:ame", "ses/ame==", "sesame" * 200]

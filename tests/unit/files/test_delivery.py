@@ -19,13 +19,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import new_run_id
 from warrener.files.delivery import ContentNeededError, Delivery, open_delivery
 from warrener.files.delivery_record import Publication
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, overlay
+from warrener.model.ids import new_run_id
 
 Tree = dict[str, str]
 """The text of each file, `/` for a directory, and `-> target` for a link."""

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system.files import try_copy_range
 from warrener.files import digests, directory_store
 from warrener.files.delivery import open_delivery
@@ -22,6 +21,7 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, overlay
 from warrener.files.workspace import Workspace, WorkspacePlan, get_job_dir, open_store
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, RunId
 from warrener.workflows.job_inputs import SourceReader
 
 LARGE_BYTES = 100_000

@@ -9,8 +9,8 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import MembershipUnavailableError
-from warrener.db.store import open_store
 from warrener.membership.factory import open_membership
+from warrener_services.control_plane.db.store import open_store
 
 NAMES = [
     b"st?run=1", b"st?run=2", b"a#b", b"50%41", b"%2F", b"me@home:80", b" two  words ", b"'\"$HOME`;&", b"new\nline",

@@ -14,10 +14,10 @@ from tests.support.scheduler_harness import memory_store
 from tests.support.waiting import wait_until
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import DatabaseSyncedClock
-from warrener.core.ids import RunId
-from warrener.db.store import SqlStore
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.store import SqlStore
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.submission_admission import accept_submission
+from warrener_services.gateway.runs.submission_admission import accept_submission
 
 
 class WrongClock:

@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from warrener.api.admin import WorkerView
-from warrener.core.task_kinds import TaskKind
 from warrener.membership import tags
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
-from warrener_services.gateway.cluster_status import GossipMemberRegistry
+from warrener.model.task_kinds import TaskKind
+from warrener_services.gateway.state.cluster_status import GossipMemberRegistry
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 

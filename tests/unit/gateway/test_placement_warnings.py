@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import job, make_job_worker
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.heartbeats import HostAttributes
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 WARNING = "tasks.a: no known worker can run this task; 1 worker: 1 without 1 GPU"
 

@@ -14,13 +14,13 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
 from warrener.api.runs import RerunRequest
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.queries.run_graphs import RunGraphQueries
-from warrener.db.rows.limits import LimitRow
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.task_groups import group_tasks
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.queries.run_graphs import RunGraphQueries
+from warrener_services.control_plane.db.rows.limits import LimitRow
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
+from warrener_services.control_plane.rules.task_groups import group_tasks
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.run_commands import rerun
 from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline

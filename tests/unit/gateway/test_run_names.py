@@ -7,8 +7,8 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import new_run_id
-from warrener.workflows.planning import run_admission
+from warrener.model.ids import new_run_id
+from warrener_services.control_plane.runs import run_admission
 
 TASKS = {"a": {"argv": ["true"]}}
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from warrener.messages.control import AutoscalerStatus
-from warrener_services.gateway.cluster_status import GROUP_EXPIRES_AFTER, GROUP_SILENT_AFTER, ScalingGroupRegistry
+from warrener_services.gateway.state.cluster_status import GROUP_EXPIRES_AFTER, GROUP_SILENT_AFTER, ScalingGroupRegistry
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 
 from warrener.api.tasks import LogChunkView
-from warrener.db.rows.alerts import AlertRow
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener_services.control_plane.db.rows.alerts import AlertRow
 from warrener_services.gateway.kinds.alerts import build_alert_view
 
 

@@ -13,7 +13,7 @@ from tests.support.worker_harness import virtual_time
 from warrener.broker.base import Message
 from warrener.core.clock import SystemClock
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.state.long_polling import RunChangeWaiterRegistry
 
 
 @asynccontextmanager

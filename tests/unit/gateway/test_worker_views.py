@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker
 from warrener.api.admin import WorkerView
-from warrener.db.base import Transaction
-from warrener.db.rows.suspensions import SuspensionRow, SuspensionScope
-from warrener.db.rows.workers import WorkerRow
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow, SuspensionScope
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 from warrener_services.gateway.queries.workers import build_worker_views
 
 HOUR = timedelta(hours=1)

@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.worker_harness import virtual_time
-from warrener.core.ids import RunId, TaskRef
+from warrener.model.ids import RunId, TaskRef
 from warrener.targets.base import Job, JobFinished, JobLost, JobResources
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.attempt_starter import NodeExclusionList

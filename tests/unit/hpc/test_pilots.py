@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.base import Job, JobResources
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize, select_next

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.worker_harness import virtual_time
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import Job, JobActive, JobHandle, JobStatus
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.base import BatchSystemCommand

@@ -21,8 +21,8 @@ from warrener.targets.base import (
     PilotUsage,
 )
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.job_submission import cancellation, follower, launcher, poller
-from warrener_services.job_submission.progress import report_job
+from warrener_services.job_submission.attempts import cancellation, follower, launcher, poller
+from warrener_services.job_submission.attempts.progress import report_job
 
 
 class QueueingTarget:

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import JobOutputChunk
 from warrener.targets.redaction import SecretRedactor
-from warrener_services.job_submission import logs as whole_logs
-from warrener_services.job_submission.logs import FullLogStore
+from warrener_services.job_submission.attempts import logs as whole_logs
+from warrener_services.job_submission.attempts.logs import FullLogStore
 
 MINUTE = timedelta(minutes=1)
 REF = AttemptRef(RunId("0123456789abcdef"), 2, 1)

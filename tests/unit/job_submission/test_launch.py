@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.targets.host_checks import INHERITED_ENV_VARS, get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.job_builder import build_job
+from warrener_services.job_submission.building.job_builder import build_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
 

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.targets import attempt_creation
 from warrener.targets.base import JobFinished, JobLost
 from warrener.targets.output_reader import LocalOutputReader

@@ -15,18 +15,18 @@ from rich.console import Console
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
+from warrener.api.descriptions.task_display import count_progress
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
-from warrener.db.rows.workers import WorkerRow
 from warrener.local.run_progress.follower import RunFollower, _FailureReporter
 from warrener.local.run_progress.printer import ProgressPrinter
-from warrener.local.run_progress.task_display import count_progress
 from warrener.local.run_progress.task_output import MAX_LINE_CHARS, clean_output_line
 from warrener.local.run_progress.updates import OutputLine, RunProgress
 from warrener.local.run_progress.wait_reasons import WaitExplainer
 from warrener.local.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
 from warrener_services.cli.formatting import live_view
 from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, format_return_value, render_tasks
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.ids import RunId
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site
+from warrener.model.ids import RunId
 
 RUN = RunId("0123456789abcdef")
 

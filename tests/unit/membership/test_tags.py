@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.membership import tags
 from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.heartbeats import GossipAttributes, HostAttributes
+from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.workflows.templates.requirement_expressions import BUILT_IN_ATTRIBUTES
 
 TAG = WorkerGossipTag(TaskKind.JOB, 4, "local")

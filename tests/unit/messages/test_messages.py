@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from generators.message_types import MESSAGE_TYPES
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core import task_queues
 from warrener.core.errors import FailureCause, InvalidMessageError
-from warrener.core.task_kinds import TaskKind
-from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
+from warrener.formats.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.messages.base import MessageBody, decode, encode, split_into_batches
 from warrener.messages.dispatches import Dispatch, DispatchBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
+from warrener.model import task_queues
+from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.dispatch.batches import _serialize_each, _serialize_message
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import ForgedMessageError, InvalidSettingsError
-from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.messages.signing import (
     ClaimTokenKey,
     SubmissionSigningKey,
@@ -19,6 +18,7 @@ from warrener.messages.signing import (
     read_submit_key,
     read_verifier,
 )
+from warrener.model.ids import AttemptRef, InstanceId, RunId, WorkerName
 
 REF = AttemptRef(RunId("0" * 16), 1, 2)
 WORKER, INSTANCE_ID = WorkerName("job-a"), InstanceId("b1")
@@ -58,7 +58,7 @@ def test_world_readable_keys_are_accepted_in_mounted_secrets_directory(
 ) -> None:
     for path in directory.iterdir():
         path.chmod(0o444)
-    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", directory)
+    monkeypatch.setattr("warrener.fs.mounted_secrets.MOUNTED_SECRETS_DIR", directory)
     read_keys(directory)
 
 

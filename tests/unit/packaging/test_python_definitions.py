@@ -26,10 +26,10 @@ from tests.support.sampling import case_count
 from warrener import File, InvalidWorkflowError, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.messages.turns import NewCall
-from warrener.sdk.call_values import CallValues
-from warrener.sdk.driver import Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
 from warrener.sdk.options import TaskOptions, WorkflowOptions
+from warrener.sdk.workflow_function.call_values import CallValues
+from warrener.sdk.workflow_function.driver import Driver
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.json_schema import build_json_schema

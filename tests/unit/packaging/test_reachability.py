@@ -15,14 +15,14 @@ import pytest
 
 from tests.support.generated_packages import GeneratedPackage
 from tests.support.sampling import SEED
-from warrener.cache.cache_keys import describe_key_change, match_fingerprint_form
 from warrener.fs.python_imports import LocalModule
 from warrener.packaging.data_references import DataFile
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.reachability import build_graph
-from warrener.sdk.code_graph import CodeGraph
-from warrener.sdk.fingerprints import Fingerprint, Fingerprints
-from warrener.sdk.packaged_files import GRAPH_FILE
+from warrener.sdk.watching.code_graph import CodeGraph
+from warrener.sdk.watching.packaged_files import GRAPH_FILE
+from warrener.sdk.workflow_function.fingerprints import Fingerprint, Fingerprints
+from warrener_services.control_plane.cache.cache_keys import describe_key_change, match_fingerprint_form
 
 LIB = """\
 import logging, re

@@ -14,7 +14,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
 from warrener.core.errors import InvalidRequestError
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 from warrener_plugins.provenance.cli import write_document
 from warrener_plugins.provenance.collector import RECORD_LIMITS
 

@@ -17,8 +17,8 @@ import yaml
 
 from deploy.compose.init_secrets import FILES_BY_VOLUME, write_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
-from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidWorkflowError
+from warrener.formats.durations import parse_duration
 from warrener_services.cli.settings_reference import ALL_SETTINGS
 
 ROOT = Path(__file__).parents[3]

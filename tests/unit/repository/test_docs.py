@@ -15,8 +15,8 @@ from generators.__main__ import GENERATORS
 from generators.message_types import MESSAGE_TYPES
 from tests.support.doc_examples import CURRENT_PAGES, GENERATED_PAGES, list_examples
 from tests.support.examples import list_example_files
-from warrener.core.task_states import TaskState
-from warrener.scheduling.alerts import ALERT_KIND_INFO
+from warrener.model.alerts import ALERT_KIND_INFO
+from warrener.model.task_states import TaskState
 from warrener.workflows.loader import load_config_file, load_workflow
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener.workflows.spec.json_schema import build_json_schema

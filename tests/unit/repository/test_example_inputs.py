@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 from tests.support.examples import EXAMPLES
-from warrener.db.rows.monitoring import RunFailure
+from warrener_services.control_plane.db.rows.monitoring import RunFailure
 
 pytestmark = pytest.mark.usefixtures("_work_in_tmp_path")
 

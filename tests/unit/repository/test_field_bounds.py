@@ -15,9 +15,9 @@ from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 import warrener
 from generators.message_types import MESSAGE_TYPES
 from warrener.api import admin, alerts, datasets_and_events, runs, schedules, tasks
-from warrener.core import field_types
 from warrener.core.errors import InvalidMessageError
-from warrener.core.field_types import UtcDatetime
+from warrener.formats import field_types
+from warrener.formats.field_types import UtcDatetime
 from warrener.messages.base import decode
 from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.heartbeats import Heartbeat

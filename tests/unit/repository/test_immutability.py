@@ -8,8 +8,8 @@ from pkgutil import iter_modules
 from typing import Any
 
 from warrener import messages, scheduling
-from warrener.db import base, changes, rows
 from warrener.messages.base import MessageModel
+from warrener_services.control_plane.db import base, changes, rows
 
 
 def classes() -> Iterator[Any]:

@@ -26,7 +26,9 @@ def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
     assert printed_by(script) == "[]"
 
 
-@pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflows", "warrener.db.rows"])
+@pytest.mark.parametrize(
+    "package", ["warrener_services.cli.commands", "warrener.workflows", "warrener_services.control_plane.db.rows"]
+)
 def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> None:
     script = (
         f"import importlib, pkgutil, sys; path = importlib.import_module('{package}').__path__\n"

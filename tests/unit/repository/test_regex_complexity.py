@@ -115,8 +115,8 @@ def test_patterns_in_code_are_discovered(uses: list[PatternUse]) -> None:
     places = {use.place.partition(":")[0] for use in uses}
 
     assert {
-        "warrener.core.control_characters._ESCAPE_SEQUENCES",
-        "warrener.core.redaction._SECRET_PATTERN",
+        "warrener.formats.control_characters._ESCAPE_SEQUENCES",
+        "warrener.formats.redaction._SECRET_PATTERN",
         "warrener.messages.base",
         "warrener_plugins.hpc.batch.slurm",
     } <= places

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.ids import get_creation_key
-from warrener.core.task_states import TaskState
-from warrener.db.base import BackupRestoreRecord
+from warrener.model.ids import get_creation_key
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import BackupRestoreRecord
 
 
 def simulate_restore(harness: SchedulerHarness, number: int) -> None:

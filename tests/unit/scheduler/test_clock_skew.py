@@ -9,9 +9,9 @@ import pytest
 
 from tests.support.scheduler_harness import LEASE, START, FakeWorker, SchedulerHarness, call, job, memory_store
 from warrener.core.clock import DatabaseSyncedClock
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 
 CLOCK_SKEWS = [timedelta(hours=1), timedelta(days=1)]

@@ -21,16 +21,16 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, insert_run, run_sync
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import FILTERS, TemplateError, TemplateOutputBudget
-from warrener_services.gateway import submission_admission
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
+from warrener_services.gateway.runs import submission_admission
 from warrener_services.scheduler.events import wait_changes
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
 from warrener_services.scheduler.lifecycle import expansion

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FencedError
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 
 
 def test_fenced_engine_writes_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import NO_FILES, job, make_job_worker
-from warrener.core.run_states import RunState
 from warrener.messages.files import InputDigests, hash_layers
+from warrener.model.run_states import RunState
 
 FILES = NO_FILES._replace(outputs="a" * 64, output_digest="b" * 32)
 STEPS_PER_CALLBACK = 10

@@ -14,14 +14,14 @@ from tests.support import random_workflows
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.core.errors import ConflictError, FailureCause
-from warrener.core.ids import AttemptRef, RunId
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import AttemptRef, RunId
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener_services.scheduler.lifecycle import expansion
 
 _SEEDS = range(int(os.environ.get("TEST_WORKFLOWS", "2000")))

@@ -17,17 +17,17 @@ from tests.support.sampling import case_count
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import ConflictError, FailureCause
-from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.base import AttemptScopedModel, MessageBody
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
+from warrener.model.ids import AttemptRef, RunId, TaskRef
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 WORKFLOWS: list[dict[str, Any]] = [
     {"a": call(retries={"count": 1, "delay": "5s"})},

@@ -11,7 +11,7 @@ from itertools import permutations, product
 import pytest
 
 from tests.support import reference_joins
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.model.task_states import FINAL_TASK_STATES
 from warrener.scheduling.joins import (
     EDGE_VERDICTS,
     JOIN_RULES,

@@ -9,7 +9,7 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.scheduling.ordering import (
     AGEING_INTERVAL,
     ARRIVAL_WINDOW,

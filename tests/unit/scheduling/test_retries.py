@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from warrener.core.durations import parse_duration
 from warrener.core.errors import FailureCause
+from warrener.formats.durations import parse_duration
 from warrener.scheduling.retries import (
     COUNTED_CAUSES,
     JITTER,

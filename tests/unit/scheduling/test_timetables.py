@@ -12,8 +12,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.sampling import sample
-from warrener.core.json_utils import dump_json
-from warrener.core.timezones import DAY, MAX_DATETIME, MIN_DATETIME, format_timestamp, get_timezone, list_timezone_names
+from warrener.formats.json_utils import dump_json
+from warrener.formats.timezones import (
+    DAY,
+    MAX_DATETIME,
+    MIN_DATETIME,
+    format_timestamp,
+    get_timezone,
+    list_timezone_names,
+)
 from warrener.scheduling.timetables.cron import DaySet, SearchDirection
 from warrener.scheduling.timetables.schedule import Schedule
 from warrener.workflows.spec.schedule import load_schedule

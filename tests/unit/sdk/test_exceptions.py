@@ -18,8 +18,8 @@ import pydantic
 import pytest
 
 from warrener.sdk.exceptions import decode_exception, encode_exception
-from warrener.sdk.serialization import Decoder, Encoder
 from warrener.sdk.storage import ValueStore
+from warrener.sdk.values.serialization import Decoder, Encoder
 
 Send = Callable[..., Any]
 

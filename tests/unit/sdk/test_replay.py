@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.driver_host import StubHost
 from warrener import as_completed, task, wait, workflow
-from warrener.sdk.call_values import CallValues
-from warrener.sdk.driver import Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
+from warrener.sdk.workflow_function.call_values import CallValues
+from warrener.sdk.workflow_function.driver import Driver
 
 
 class RandomScheduler(StubHost):

@@ -12,10 +12,10 @@ from scripts.orchestrator.amqp_client import AmqpClient
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import SUBMISSIONS_QUEUE
-from warrener.core.ids import RunId
 from warrener.messages.base import encode
 from warrener.messages.signing import SubmissionSigningKey
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply
+from warrener.model.ids import RunId
 
 RUN = RunId("0123456789abcdef")
 

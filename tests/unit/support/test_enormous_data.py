@@ -17,10 +17,10 @@ from tests.support.sample_data.enormous import (
     write_run_history,
 )
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, run_sync
-from warrener.core.ids import RunId
-from warrener.db.rows.runs import RunFilter
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.runs import RunFilter
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 SHAPES = ("map", "graph")
 

@@ -10,11 +10,11 @@ import pytest
 
 from tests.support.worker_harness import run_in_virtual_time, virtual_time
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt

@@ -17,8 +17,8 @@ from tests.contract.suites.targets import REF
 from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError
-from warrener.core.ids import InstanceId
 from warrener.messages.heartbeats import MAX_STANDBY_HOSTS, EndedWorkerInstance
+from warrener.model.ids import InstanceId
 from warrener.targets import active_worker_lease
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.processes import ProcessIdentity

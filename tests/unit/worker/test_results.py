@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import InstanceId
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import decode, encode
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.usage_and_progress import ProgressReport, RequestedResources, ResourceUsage
+from warrener.model.ids import InstanceId
 from warrener.worker.attempt_runner import add_details, discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import (

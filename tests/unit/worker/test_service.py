@@ -16,8 +16,8 @@ from tests.support.worker_harness import (
     run_forever,
     run_in_virtual_time,
 )
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.task_kinds import TaskKind
 
 SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from tests.support.worker_harness import FakeScheduler
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.models import DispatchDelivery
 from warrener.worker.slots import SlotAllocator
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.worker.attempt_manager import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, RecentAttemptSet
 
 RUN = RunId("0" * 16)

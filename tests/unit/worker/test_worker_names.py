@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from pydantic import TypeAdapter
 
 from warrener.config.settings import WorkerSettings
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import WorkerNameText
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.startup import get_worker_name
 
 NAME_ADAPTER = TypeAdapter(WorkerNameText)

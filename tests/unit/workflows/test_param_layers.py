@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition

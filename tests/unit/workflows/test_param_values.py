@@ -16,17 +16,17 @@ import pytest
 import yaml
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.sdk.parameter_types import ApprovalFields
+from warrener.sdk.values.parameter_types import ApprovalFields
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_values import ValueReader, format_param_text, restore_types
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.planning.run_admission import SubmissionPlanner
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.value_types import ValueType
 from warrener_services.cli.input_parsing import read_params
 from warrener_services.cli.sweep import iter_param_rows
-from warrener_services.gateway.workflows import parse_param_texts
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner
+from warrener_services.gateway.workflows.catalog import parse_param_texts
 
 REFUSED = "refused"
 

@@ -13,7 +13,8 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
-from warrener.workflows.scheduling_policy import apply_task_classes, parse_scheduling_policy
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
+from warrener_services.control_plane.configuration.active_policy import apply_task_classes
 
 FILE = parse_scheduling_policy(
     {

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import UPLOAD_STORE, Entry, FileView, Manifest
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
 from warrener.workflows.command_words import CommandWord, list_script_words
 from warrener.workflows.item_sources import list_glob_items
 from warrener.workflows.job_inputs import InputResolver, SourceReader

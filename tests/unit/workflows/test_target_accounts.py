@@ -6,14 +6,14 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.task_queues import get_queue_target
+from warrener.model.task_queues import get_queue_target
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, parse_targets_config
 from warrener_services.cli.doctor.targets import evaluate_accounts
+from warrener_services.control_plane.configuration.target_plans import apply_targets
 
 HPC = {"account": "per owner", "accounts": {"ada": "ada42", "bob@example.org": "chem"}}
 TARGETS_CONFIG = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})

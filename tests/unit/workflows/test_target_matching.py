@@ -12,8 +12,8 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener.workflows.target_plans import apply_targets, validate_jobs
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, parse_targets_config
+from warrener_services.control_plane.configuration.target_plans import apply_targets, validate_jobs
 
 GIB = 1024**3
 TARGETS_CONFIG = parse_targets_config(

@@ -7,8 +7,8 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.target_plans import apply_targets, validate_jobs
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, parse_targets_config
+from warrener_services.control_plane.configuration.target_plans import apply_targets, validate_jobs
 
 HPC = {
     "defaults": {"memory": "2GiB", "timeout": "1h"},

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.json_utils import Json
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.json_utils import Json
 
 if TYPE_CHECKING:
     from warrener.api.runs import AuditEntryView

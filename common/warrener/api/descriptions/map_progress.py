@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from warrener.core.task_states import TaskState
+from warrener.model.task_states import TaskState
 
 if TYPE_CHECKING:
     from warrener.api.tasks import MapItemsView

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from warrener.core.durations import format_duration
+from warrener.formats.durations import format_duration
 
 if TYPE_CHECKING:
     from warrener.api.tasks import PilotView, TaskView

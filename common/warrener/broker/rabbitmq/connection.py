@@ -30,7 +30,7 @@ from warrener.broker.rabbitmq.lenient_decoding import install_lenient_decoders
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError
-from warrener.core.redaction import URL_ENCODING_HINT, has_unencoded_password
+from warrener.formats.redaction import URL_ENCODING_HINT, has_unencoded_password
 
 _URL_FORMAT_HINT = (
     "use amqp://user:password@host:port/vhost, or for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"

@@ -24,8 +24,8 @@ from warrener.broker.rabbitmq.errors import describe_error, get_missing_exchange
 from warrener.broker.rabbitmq.topology import probe_exchange
 from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
-from warrener.core.ids import new_token
-from warrener.core.pools import parse_pool_user, qualify_name
+from warrener.model.ids import new_token
+from warrener.model.pools import parse_pool_user, qualify_name
 
 _TIMEOUT_S = 10.0
 _INSPECTION_TIMEOUT_S = 20.0  # It takes about 45 round trips.

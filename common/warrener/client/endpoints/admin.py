@@ -13,7 +13,7 @@ from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
 from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
-from warrener.core.users import MemberKind
+from warrener.model.users import MemberKind
 
 if TYPE_CHECKING:
     from warrener.api.users import IdentityView, ProjectMemberView, UserView

@@ -12,7 +12,7 @@ from warrener.client.gateway_address import get_default_owner
 from warrener.client.requests import HttpRequest
 from warrener.client.responses import parse_view
 from warrener.core.errors import NotificationWarning
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 V = TypeVar("V")
 

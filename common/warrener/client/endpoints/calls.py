@@ -12,7 +12,7 @@ from warrener.api.runs import RunResult, SubmitResponse, SubmittedRun
 from warrener.client.endpoints.runs import AsyncRun, RunApi, RunHandle, compute_deadline
 from warrener.client.requests import build_raw_submission
 from warrener.core.errors import ConflictError, NotFoundError, TaskFailedError
-from warrener.core.ids import is_run_id
+from warrener.model.ids import is_run_id
 from warrener.sdk.encoding import get_tag
 
 if TYPE_CHECKING:  # Most commands make no call.

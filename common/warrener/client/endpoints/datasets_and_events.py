@@ -10,7 +10,7 @@ from typing import Any, Literal
 from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 
 class DatasetAndEventApi(ClientApiBase):

@@ -11,8 +11,8 @@ from warrener.client import api_models as api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import LARGE_TIMEOUT_S, TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import InvalidRequestError
-from warrener.core.json_utils import Json
-from warrener.core.users import is_api_token
+from warrener.formats.json_utils import Json
+from warrener.model.users import is_api_token
 
 
 class ObjectApi(ClientApiBase):

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Protocol
 
 from warrener.core.errors import ConflictError, NotFoundError, UnavailableError
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.sdk.driver import DRIVER_TASK
+from warrener.formats.json_utils import Json
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_digest, has_pickle, iter_references
 from warrener.sdk.exceptions import build_exception, decode_exception
-from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
+from warrener.sdk.values.serialization import Decoder
+from warrener.sdk.workflow_function.driver import DRIVER_TASK
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView

@@ -25,8 +25,8 @@ from warrener.api.run_files import (
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import ConflictError
-from warrener.core.json_utils import Json
 from warrener.files.digests import read_chunks
+from warrener.formats.json_utils import Json
 from warrener.fs.locks import lock_if_supported
 
 _RANGE_BYTES = 16 * 1024 * 1024

@@ -17,7 +17,7 @@ from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import TIMEOUT_S, HttpRequest, as_list, build_path, build_results_request
 from warrener.client.responses import parse_view
 from warrener.core.errors import InvalidRequestError
-from warrener.core.json_utils import Json, dump_json
+from warrener.formats.json_utils import Json, dump_json
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView, RunPage, RunView

@@ -59,9 +59,9 @@ from warrener.client.requests import (
 )
 from warrener.client.responses import build_run_error, parse_view
 from warrener.core.errors import ForbiddenError, NotFoundError, UnavailableError
-from warrener.core.ids import LAST_RUN_NAME
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
+from warrener.formats.json_utils import Json
+from warrener.model.ids import LAST_RUN_NAME
+from warrener.model.run_states import RunState
 
 if TYPE_CHECKING:
     from warrener.api.run_files import CleanupView, UsageReportView

@@ -13,7 +13,7 @@ from warrener.client import api_models as api
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, as_dict, build_path, load_definition
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource

@@ -25,9 +25,9 @@ from warrener.client.requests import (
 )
 from warrener.client.transfer_progress import ProgressMessages, TransferProgress
 from warrener.core.errors import InvalidRequestError
-from warrener.core.json_utils import Json
-from warrener.core.users import TokenScanner
 from warrener.files.manifest import VARIABLES_DIR, Entry, Manifest, parse_entry
+from warrener.formats.json_utils import Json
+from warrener.model.users import TokenScanner
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.client.remote.protocol import GREETING, AgentUnavailableError, read_greeting
 from warrener.client.transfer_progress import TransferProgress
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.sizes import format_size
+from warrener.formats.sizes import format_size
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.threads import run_in_thread
 

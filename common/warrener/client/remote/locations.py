@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir, explain_os_errors
 from warrener.config.config_file import Configuration, list_search_directories
+from warrener.config.state_directory import STATE_DIR_NAME, create_state_dir, explain_os_errors
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.system.host import get_host_name
 

@@ -36,8 +36,8 @@ from warrener.client.remote.protocol import (
     open_stream_pair,
     read_greeting,
 )
-from warrener.client.state_directory import GATEWAY_SOCKET, StateDirectoryLostError, create_socket_dir
 from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
+from warrener.config.state_directory import GATEWAY_SOCKET, StateDirectoryLostError, create_socket_dir
 from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError
 from warrener.core.system.sockets import find_local_peer_user
 

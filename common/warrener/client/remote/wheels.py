@@ -20,7 +20,7 @@ from typing import Any, BinaryIO
 
 from warrener.client.remote.protocol import AgentUnavailableError, Stream
 from warrener.core.errors import InvalidRequestError, describe_error
-from warrener.core.redaction import redact_secrets
+from warrener.formats.redaction import redact_secrets
 from warrener.fs.threads import run_in_thread
 from warrener.targets.environments.brought_wheels import (
     Wheel,

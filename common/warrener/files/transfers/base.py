@@ -31,7 +31,7 @@ from urllib.parse import urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_web_url
-from warrener.core.validation_messages import suggest_name
+from warrener.formats.validation_messages import suggest_name
 from warrener.plugins import PluginError, PluginGroup
 
 if TYPE_CHECKING:

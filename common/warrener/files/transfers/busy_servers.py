@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from warrener.core.backoff import compute_backoff_s
-from warrener.core.durations import MAX_DURATION
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import LoggedWait, wait_reporter
+from warrener.formats.durations import MAX_DURATION
 
 if TYPE_CHECKING:
     import httpx

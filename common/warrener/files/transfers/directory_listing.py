@@ -26,8 +26,8 @@ from unicodedata import category
 from urllib.parse import quote, unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.validation_messages import has_scheme
 from warrener.files.transfers.base import PARTIAL_NAME_PATTERN, DirectoryManifestEntry, is_object_url
+from warrener.formats.validation_messages import has_scheme
 
 MAX_ENTRIES: Final = 100_000
 """The maximum number of files and directories that are examined."""

@@ -36,7 +36,6 @@ from pydantic import BaseModel, ValidationError
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.sizes import format_binary_size
 from warrener.core.system.files import try_reflink
 from warrener.files.transfers.base import (
     MAX_RECONNECT_DELAY_S,
@@ -48,6 +47,7 @@ from warrener.files.transfers.base import (
     TransferSourceFile,
 )
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir
+from warrener.formats.sizes import format_binary_size
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.permissions import apply_permissions
 from warrener.fs.safe_io import open_for_append, open_regular_file

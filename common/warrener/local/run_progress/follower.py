@@ -9,17 +9,17 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TypeVar
 
+from warrener.api.descriptions.task_display import list_failed_tasks, list_top_level_tasks
 from warrener.api.runs import RunDetailView
 from warrener.client.sync_client import Client
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import UnavailableError
-from warrener.core.run_states import RunState
 from warrener.files.copy_notes import format_copy_note
-from warrener.local.run_progress.task_display import list_failed_tasks, list_top_level_tasks
+from warrener.formats.control_characters import shorten_reason
 from warrener.local.run_progress.task_output import OutputReader, clean_output_line
 from warrener.local.run_progress.updates import OutputLine, ProgressCallback, RunProgress
 from warrener.local.run_progress.wait_reasons import WaitExplainer
 from warrener.local.time_left import TimeLeft, TimeLeftEstimator
+from warrener.model.run_states import RunState
 
 T = TypeVar("T")
 

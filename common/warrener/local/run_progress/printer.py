@@ -11,20 +11,20 @@ from datetime import UTC, datetime
 from typing import TextIO
 
 from warrener.api.descriptions.map_progress import format_map_progress
-from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.task_kinds import get_function_name, get_map_name
-from warrener.core.task_states import BUILD_ROLES, FINAL_TASK_STATES, MONITORED_STATES, TaskState
-from warrener.local.run_progress.task_display import (
+from warrener.api.descriptions.task_display import (
     UNSTARTED_STATES,
     count_progress,
     format_task_time,
     get_display_state,
     list_top_level_tasks,
 )
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import TaskView
+from warrener.formats.control_characters import strip_control_characters
 from warrener.local.run_progress.updates import RunProgress
 from warrener.local.run_progress.wait_reasons import get_target_reason
+from warrener.model.task_kinds import get_function_name, get_map_name
+from warrener.model.task_states import BUILD_ROLES, FINAL_TASK_STATES, MONITORED_STATES, TaskState
 
 MAX_REPEATED_CALLS = 10
 """The number of calls of one function that get their own lines in plain output."""

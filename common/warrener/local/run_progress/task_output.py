@@ -6,15 +6,15 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from warrener.api.descriptions.task_display import format_logs_command, list_own_tasks
 from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
-from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import NotFoundError
-from warrener.core.task_kinds import get_function_name
-from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.local.run_progress.task_display import format_logs_command, list_own_tasks
+from warrener.formats.control_characters import strip_control_characters
 from warrener.local.run_progress.updates import OutputLine
+from warrener.model.task_kinds import get_function_name
+from warrener.model.task_states import FINAL_TASK_STATES
 
 MAX_OUTPUT_TASKS = 100
 """The number of tasks and items whose output is shown."""

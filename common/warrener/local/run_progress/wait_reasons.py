@@ -7,14 +7,14 @@ from collections import defaultdict
 from contextlib import suppress
 from itertools import islice
 
+from warrener.api.descriptions.task_display import UNSTARTED_STATES
 from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import get_function_name
-from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.local.run_progress.task_display import UNSTARTED_STATES
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import get_function_name
+from warrener.model.task_states import DeferredWaitType, TaskState
 
 _EXPLAIN_AFTER_S = 3.0
 _EXPLAIN_EVERY_S = 5.0

@@ -33,7 +33,6 @@ from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
-from warrener.core.ids import new_token
 from warrener.membership.serf.agent_config import (
     LOOPBACK,
     SerfAgentConfig,
@@ -43,6 +42,7 @@ from warrener.membership.serf.agent_config import (
 )
 from warrener.membership.serf.agent_dir import SerfAgentDirectory
 from warrener.membership.serf.rpc.client import SerfClient
+from warrener.model.ids import new_token
 
 
 class SerfAgentProblemKind(StrEnum):

@@ -30,10 +30,10 @@ import psutil
 import structlog
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import new_token
 from warrener.fs.locks import close_on_fork
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.membership.tags import MAX_TAG_BYTES, is_set_by_warrener
+from warrener.model.ids import new_token
 
 _NAME_SUFFIX_CHARS = 6
 _MAX_HOST_CHARS = 40

@@ -1,6 +1,5 @@
 """Placement decides which worker runs a task. A task is modelled as a *candidate*, and a worker as a *node*.
 
-- `resources.py`: amounts of slots, CPUs, memory and GPUs, and the cache keys of environments and staged files.
 - `costs.py`: candidates, nodes, and the cost of running a candidate on a node.
 - `greedy_placement.py`: greedy placement, and reservations for large tasks.
 - `strategies.py`: the plug-in interface for strategies that improve the greedy placement of many tasks.

@@ -7,9 +7,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_states import WaitReason
-from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
+from warrener.model.resources import ONE_SLOT, ResourceVector
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_states import WaitReason
 
 AttributeValue = bool | float | str | tuple[str, ...]
 

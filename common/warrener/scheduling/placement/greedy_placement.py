@@ -20,6 +20,7 @@ from heapq import heapify, heappop, heapreplace
 from operator import itemgetter
 from typing import NamedTuple
 
+from warrener.model.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.placement.costs import (
     PlacementCandidate,
     PlacementNode,
@@ -30,7 +31,6 @@ from warrener.scheduling.placement.costs import (
     get_sharing_cost_ms,
     get_speed_cost_ms,
 )
-from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 
 
 @dataclass(slots=True, eq=False)

@@ -20,8 +20,8 @@ from typing import Literal, NamedTuple
 from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
-from warrener.core.timezones import DAY, SUPPORTED_YEARS
-from warrener.core.validation_messages import format_name
+from warrener.formats.timezones import DAY, SUPPORTED_YEARS
+from warrener.formats.validation_messages import format_name
 
 FIRST_DAY = date(SUPPORTED_YEARS[0], 1, 1)
 LAST_DAY = date(SUPPORTED_YEARS[-1], 12, 31)

@@ -10,8 +10,8 @@ from datetime import date, datetime, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from warrener.core.timezones import DAY, SECOND, get_start_of_day
-from warrener.core.validation_messages import describe_value
+from warrener.formats.timezones import DAY, SECOND, get_start_of_day
+from warrener.formats.validation_messages import describe_value
 
 MAX_WINDOW_MEMBERS = 2_000
 """The maximum number of runs or partitions in a window."""

@@ -22,8 +22,8 @@ from functools import lru_cache
 from typing import Literal, NamedTuple, Protocol, TypeVar
 from zoneinfo import ZoneInfo
 
-from warrener.core.json_utils import Json
-from warrener.core.timezones import (
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import (
     DAY,
     MAX_DATETIME,
     MIN_DATETIME,

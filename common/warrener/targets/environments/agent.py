@@ -21,11 +21,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from warrener.core.ids import RunId
 from warrener.core.system.files import open_input_pipe
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import remove_tree
+from warrener.model.ids import RunId
 from warrener.targets.environments.lifecycle import (
     EnvironmentIntegrityChecker,
     get_sandbox_marker,

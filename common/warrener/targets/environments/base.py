@@ -18,7 +18,7 @@ from warrener.plugins import PluginGroup
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
     from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 
 ACTIVATION_SCRIPT: Final = ".activate"

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT, RunId
-from warrener.core.redaction import redact_urls
 from warrener.core.system.supervision import SHUTDOWN_EXIT_CODES
+from warrener.formats.redaction import redact_urls
+from warrener.model.ids import DEFAULT_PROJECT, RunId
 
 BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
 """Receives the build output line by line. It must be fast and must never block."""

@@ -26,10 +26,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from warrener.core.ids import RunId
 from warrener.core.system.files import sync_filesystem
 from warrener.fs.locks import close_on_fork, try_lock, unlock
 from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
+from warrener.model.ids import RunId
 
 COMPLETE_MARKER = ".complete"
 _DAMAGED_MARKER = f"{COMPLETE_MARKER}.damaged"

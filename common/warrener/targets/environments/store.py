@@ -10,8 +10,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
+from warrener.model.ids import DEFAULT_PROJECT
 from warrener.targets.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
 from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.targets.environments.lifecycle import get_project_marker

@@ -25,9 +25,9 @@ from typing import Any
 from warrener.core.concurrency import get_loop_factory
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.system.process_settings import set_oom_score
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.sdk.call_results import capture_copy, encode_result
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect
+from warrener.sdk.caller.task_logging import show_own_records
 from warrener.sdk.encoding import (
     FAILURE_DIR,
     POSITIONAL_ARGUMENT,
@@ -37,12 +37,12 @@ from warrener.sdk.encoding import (
     get_tag,
 )
 from warrener.sdk.exceptions import encode_exception
-from warrener.sdk.job import bind_positional
-from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
+from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore, build_reference
-from warrener.sdk.task_logging import show_own_records
-from warrener.sdk.user_modules import is_user_module
+from warrener.sdk.task_process.job import bind_positional
+from warrener.sdk.values.call_results import capture_copy, encode_result
+from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.worker import results
 from warrener.worker.functions.kept_sources import import_kept_sources
 from warrener.worker.functions.registry import RegisteredFunction, load_functions

@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, Manifest
 from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import remove_tree
 from warrener.messages.files import TaskFiles

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Literal
 
-from warrener.scheduling.attempt_progress import sanitize_progress_message, update_progress
+from warrener.model.attempt_progress import sanitize_progress_message, update_progress
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 

@@ -14,9 +14,10 @@ from types import ModuleType
 from typing import Any
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.ids import NAME_RULE, is_valid_name, sanitize_name
+from warrener.formats.names import NAME_RULE
+from warrener.model.ids import is_valid_name, sanitize_name
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.signatures import read_signature
+from warrener.sdk.introspection.signatures import read_signature
 
 _PROTECTIVE_OPTIONS = ("once", "on_lost", "rate_limit", "limits")
 

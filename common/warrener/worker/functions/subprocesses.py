@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import IO, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import dump_json
 from warrener.core.system.memory import read_resident_bytes
 from warrener.core.system.supervision import set_process_marker
+from warrener.formats.json_utils import dump_json
 from warrener.fs.locks import close_on_fork
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
 from warrener.worker.functions.log_pipes import SubprocessLogPipes

@@ -12,11 +12,11 @@ from typing import Any
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
 from warrener.core.system.host import count_cpus
-from warrener.core.task_kinds import TaskKind
 from warrener.files.run_files import SiteFiles
+from warrener.formats.json_utils import Json
+from warrener.model.ids import TaskRef
+from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.app_code import AppCode, CodeVersion

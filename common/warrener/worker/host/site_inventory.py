@@ -21,11 +21,11 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.safe_io import open_directory, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.messages.heartbeats import MAX_CACHED_ENTRIES
-from warrener.scheduling.placement.resources import CACHE_KEY_LENGTH, MIB
+from warrener.model.resources import CACHE_KEY_LENGTH, MIB
+from warrener.model.task_kinds import TaskKind
 
 _SCAN_INTERVAL_S = 10.0
 """The result is sent with the heartbeats, which are no more frequent on an idle worker."""

@@ -12,9 +12,9 @@ from contextlib import suppress
 import structlog
 
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
-from warrener.core.ids import WorkerName
 from warrener.membership.base import ClusterMembership
 from warrener.membership.tags import LOAD_TAG, MAX_TAG_BYTES, WorkerGossipTag, format_worker_tag, get_worker_tag_key
+from warrener.model.ids import WorkerName
 
 PUBLISH_INTERVAL_S = 10.0
 """The time between two updates. Every change is gossiped to the whole pool."""

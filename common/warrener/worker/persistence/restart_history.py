@@ -20,10 +20,10 @@ from pathlib import Path
 
 import structlog
 
-from warrener.core.ids import AttemptRef
 from warrener.core.system.processes import ProcessStatus, find_lock_holder
 from warrener.fs.locks import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.model.ids import AttemptRef
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.running_attempts import RunningAttemptTable
 from warrener.worker.persistence.spool import WorkerStorage

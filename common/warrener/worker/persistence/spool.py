@@ -15,11 +15,11 @@ from typing import TypeVar
 import structlog
 from pydantic import ValidationError
 
-from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptReport, LogChunk
+from warrener.model.ids import AttemptRef, InstanceId
 from warrener.worker.persistence.journal import Journal
 from warrener.worker.persistence.running_attempts import SliceableByteBuffer, open_attempt_table
 

@@ -9,9 +9,9 @@ from datetime import timedelta
 import structlog
 
 from warrener.core.backoff import Backoff
-from warrener.core.ids import AttemptRef, get_run_shard
 from warrener.messages.dispatches import ClaimRejection, Dispatch, SchedulerReplyToWorker
 from warrener.messages.reports import AttemptClaim, ClaimBatch
+from warrener.model.ids import AttemptRef, get_run_shard
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import MAX_INITIAL_SEQUENCE, GrantedClaim

@@ -13,7 +13,6 @@ from typing import Literal
 from cachetools import FIFOCache
 
 from warrener.core.concurrency import wait_for_event
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.dispatches import LeaseExtension, SchedulerReplyToWorker
 from warrener.messages.heartbeats import (
@@ -26,6 +25,7 @@ from warrener.messages.heartbeats import (
     HeartbeatAttempt,
 )
 from warrener.messages.usage_and_progress import estimate_status_bytes
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import DriverKeepingExecutor
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter

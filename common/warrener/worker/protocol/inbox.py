@@ -18,9 +18,9 @@ from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration
 from warrener.broker.topology import get_inbox_queue, get_upstream_exchange
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, UnroutableError
-from warrener.core.ids import new_token
 from warrener.messages.base import encode
 from warrener.messages.heartbeats import QueueRequest, QueuesDeclared
+from warrener.model.ids import new_token
 from warrener.runtime.broker_watchdog import PROBE_KIND
 from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.instance_context import WorkerInstanceContext

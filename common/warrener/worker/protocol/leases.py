@@ -12,9 +12,9 @@ import math
 import structlog
 
 from warrener.core.concurrency import wait_for_event
-from warrener.core.ids import AttemptRef
 from warrener.fs.threads import LoopCallback
 from warrener.messages.dispatches import LeaseExtension
+from warrener.model.ids import AttemptRef
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt

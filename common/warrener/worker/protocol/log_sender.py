@@ -23,11 +23,11 @@ from operator import itemgetter
 from typing import Literal
 
 from warrener.core.backoff import Backoff
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import get_run_shard
+from warrener.formats.field_types import sanitize_for_storage
 from warrener.fs.threads import LoopCallback
 from warrener.messages.base import split_into_batches
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogBatch, LogChunk
+from warrener.model.ids import get_run_shard
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
 

@@ -18,10 +18,10 @@ import structlog
 
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
-from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
 from warrener.messages.base import split_into_batches
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
+from warrener.model.ids import AttemptRef, InstanceId, get_run_shard
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext

@@ -4,8 +4,6 @@ definition.py               `WorkflowDefinition`, a workflow that has passed val
 graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
 item_rules.py               finds the item variables of each task, and the tasks that they come from
 item_builder.py             builds the items of a task, each with the upstream items that it reads
-gathered_inputs.py          leaves out the files of skipped items, and absent optional outputs
-required_results.py         finds the published results that skips have left out
 item_paths.py               renders the paths of items, and finds the items that write a path
 tables.py                   joins the tables of a map, and splits its lists into lines
 file_dependencies.py        the dependencies that follow from inputs and outputs
@@ -17,7 +15,5 @@ plan.py                     the plan of one run
 map_items.py                the items of `for_each` tasks
 unresolved_spec.py          task specs that can be rendered only at run time
 job_templates.py            renders the templates of a job, whose commands can refer to its files
-task_results.py             loads the results of upstream tasks for templates
 target_settings.py          applies a target's defaults and limits to a job
-run_admission.py            turns a submission into a run, and enforces `concurrency`
 """

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
 from warrener.files.manifest import iter_stems, may_overlap
+from warrener.formats.json_utils import Json
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, to_stars
 from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import iter_mentioned_paths

@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from graphlib import TopologicalSorter
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import has_scheme
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import has_scheme
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.workflows.planning.graph import TaskEdges, TaskTemplateReferences
 from warrener.workflows.spec.data_fields import ResultCacheSpec, apply_data_settings, find_attempt_variable

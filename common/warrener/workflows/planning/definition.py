@@ -18,9 +18,8 @@ from typing import Any, TypeVar
 
 from warrener.core.caches import TextCache, cache_by_text
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json, dump_json, dump_json_unicode
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     describe_value,
@@ -29,6 +28,7 @@ from warrener.core.validation_messages import (
     format_problems,
     sort_problems,
 )
+from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import LimitUse
 from warrener.workflows.planning.default_cache import apply_default_cache

@@ -17,8 +17,8 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import ValidationProblem, has_scheme
+from warrener.formats.validation_messages import ValidationProblem, has_scheme
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.graph import (
     Ancestry,
     Reachability,

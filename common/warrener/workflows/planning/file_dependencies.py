@@ -25,11 +25,11 @@ from functools import cached_property
 from itertools import accumulate, filterfalse, pairwise
 from typing import Final, NamedTuple
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_FINISHED, ON_NOT_FAILED, EdgeCondition, JoinMode
 from warrener.workflows.planning.companions import CompanionFinder

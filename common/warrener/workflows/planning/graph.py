@@ -16,9 +16,9 @@ from functools import cached_property, partial, reduce
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.joins import (
     ON_ANY_PRODUCER,
     ON_DONE,

@@ -30,10 +30,10 @@ from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import TaskState
-from warrener.core.validation_messages import format_name, suggest_name
 from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table, iter_parents
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import format_name, suggest_name
+from warrener.model.task_states import TaskState
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
 from warrener.workflows.planning.map_items import (

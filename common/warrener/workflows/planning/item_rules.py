@@ -15,9 +15,9 @@ from typing import Final
 
 from jinja2 import nodes
 
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, format_name
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.workflows.planning.graph import list_free_names
 from warrener.workflows.planning.item_paths import list_variables

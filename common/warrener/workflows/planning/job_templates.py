@@ -18,10 +18,9 @@ from typing import Final
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import get_input_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
     ValidationProblem,
@@ -29,7 +28,8 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
-from warrener.scheduling.placement.resources import MIB
+from warrener.model.resources import MIB
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.resource_suggestions import FIRST_MEMORY_BYTES
 from warrener.workflows.planning.item_paths import ItemPath, has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from warrener.core.field_types import Count, ShortString
-from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
+from warrener.formats.field_types import Count, ShortString
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import ValidationProblem, describe_value, format_path
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.joins import ON_NOT_FAILED, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.workflows.spec.base import TaskKindSpec

@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.manifest import matches_glob
+from warrener.formats.json_utils import Json
 from warrener.workflows.spec.control_flow import ItemVariable
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates import TEMPLATE_OPEN

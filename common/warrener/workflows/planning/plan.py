@@ -16,11 +16,17 @@ from datetime import datetime
 from typing import NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import (
+    MAX_PROBLEMS,
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    format_problems,
+)
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey

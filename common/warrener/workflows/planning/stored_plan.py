@@ -14,9 +14,9 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
+from warrener.formats.json_utils import Json, dump_json
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from pydantic_core import from_json
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import format_name
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_name
 from warrener.workflows.templates.filters import TemplateError
 
 

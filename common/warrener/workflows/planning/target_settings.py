@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
-from warrener.core.duration_fields import PositiveDuration
-from warrener.core.durations import format_duration_literal
-from warrener.core.json_utils import Json
-from warrener.core.sizes import format_binary_size
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_binary_size
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.workflows.spec.task_kinds import AfterHookSpec, CheckpointSpec
 
 _BYTE_RESOURCES = frozenset({"memory", "disk"})

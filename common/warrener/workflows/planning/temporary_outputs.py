@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import ValidationProblem
+from warrener.formats.validation_messages import ValidationProblem
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.file_dependencies import TaskFileDependencies, is_task_result
 from warrener.workflows.planning.graph import TaskEdges

@@ -22,9 +22,8 @@ from pydantic import ValidationError
 
 from warrener.core.caches import TextCache
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     convert_validation_error,
@@ -32,6 +31,7 @@ from warrener.core.validation_messages import (
     format_path,
     to_source_path,
 )
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemSelector
 from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, JobRenderer

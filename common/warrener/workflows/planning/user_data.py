@@ -30,11 +30,11 @@ from urllib.parse import unquote
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
 from warrener.files.manifest import LAUNCH_FILES_DIR, is_selected, iter_parents, matches_glob
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.application import is_free_path, is_free_text
 from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.job_files import FILE_FIELDS

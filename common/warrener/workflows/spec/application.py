@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pydantic import Field
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import ValidationProblem, format_name
 from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import ValidationProblem, format_name
 from warrener.workflows.spec.base import APPLICATION_FIELD, SpecModel
 from warrener.workflows.spec.params import ParamSpec
 

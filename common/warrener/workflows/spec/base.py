@@ -8,8 +8,8 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError, ValidationInfo
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, convert_validation_error
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 APPLICATION_FIELD = "application"

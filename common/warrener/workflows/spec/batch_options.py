@@ -11,7 +11,7 @@ from pydantic import (
     WithJsonSchema,
 )
 
-from warrener.core.validation_messages import (
+from warrener.formats.validation_messages import (
     format_name,
     suggest_name,
 )

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_queues import LOCAL_TARGET
 from warrener.messages.files import FILES_FIELD
+from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings

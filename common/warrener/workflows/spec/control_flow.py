@@ -14,9 +14,9 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
-from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
+from warrener.formats.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.workflows.spec.base import validate_model

@@ -13,11 +13,11 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, BaseModel, Field, ValidationError, model_validator
 
-from warrener.core.duration_fields import Duration, PositiveDuration
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.timezones import SECOND, get_timezone
-from warrener.core.validation_messages import (
+from warrener.files.transfers.base import load_transfer_class
+from warrener.formats.duration_fields import Duration, PositiveDuration
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.timezones import SECOND, get_timezone
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     convert_validation_error,
@@ -25,7 +25,7 @@ from warrener.core.validation_messages import (
     format_name,
     has_scheme,
 )
-from warrener.core.yaml_shorthands import (
+from warrener.formats.yaml_shorthands import (
     JsonSchemaTypeHint,
     OneOrMany,
     ShortForm,
@@ -33,9 +33,9 @@ from warrener.core.yaml_shorthands import (
     accept_boolean,
     ensure_list,
 )
-from warrener.files.transfers.base import load_transfer_class
 from warrener.messages.base import NameText
-from warrener.scheduling.dataset_partitions import validate_partition_path, validate_topic_name
+from warrener.model.dataset_partitions import validate_partition_path, validate_topic_name
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, has_scheme
+from warrener.formats.validation_messages import JsonPath, has_scheme
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.job_files import list_file_locations
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -14,8 +14,8 @@ from urllib.parse import unquote
 
 from pydantic import AfterValidator, Field
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
+from warrener.formats.json_utils import Json
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.job_files import list_paths

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
-from warrener.core.task_queues import LOCAL_TARGET, get_target_queue
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
+from warrener.model.task_kinds import GENERATED_TASK_PREFIX, TaskKind
+from warrener.model.task_queues import LOCAL_TARGET, get_target_queue
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy

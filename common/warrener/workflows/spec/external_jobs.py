@@ -10,8 +10,8 @@ from typing import Any
 
 from pydantic import Field
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
 from warrener.messages.base import NameText
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.data_fields import validate_to_dict

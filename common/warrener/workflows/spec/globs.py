@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from operator import itemgetter
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.transfers.base import validate_object_url
+from warrener.formats.json_utils import Json
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from itertools import count
 from typing import Final
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
 
 FILE_FIELDS: Final = ("inputs", "outputs")
 OUTPUT_LIST_FIELDS: Final = ("temporary", "optional")

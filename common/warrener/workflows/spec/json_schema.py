@@ -22,8 +22,8 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
-from warrener.core.durations import format_duration_literal
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
 from warrener.fs.python_imports import parse_source
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec

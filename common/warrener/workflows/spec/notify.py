@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field
 
-from warrener.core.field_types import validate_email_address
-from warrener.core.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
-from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
+from warrener.formats.field_types import validate_email_address
+from warrener.formats.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
+from warrener.formats.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 OWNER = "owner"

@@ -8,9 +8,9 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-from warrener.core.duration_fields import PositiveDuration
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import get_function_name, get_map_name
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.json_utils import Json
+from warrener.model.task_kinds import get_function_name, get_map_name
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.batch_options import BatchOptions
 from warrener.workflows.spec.resources import ResourcesSpec, drop_auto_memory

@@ -34,10 +34,11 @@ from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import SchemaError, SchemaValidator, ValidationError
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.redaction import is_secret_reference
 from warrener.core.shell_and_paths import is_url
-from warrener.core.validation_messages import (
+from warrener.files.transfers.base import validate_input_url
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.redaction import is_secret_reference
+from warrener.formats.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
     ValidationProblem,
@@ -48,7 +49,6 @@ from warrener.core.validation_messages import (
     has_scheme,
     suggest_name,
 )
-from warrener.files.transfers.base import validate_input_url
 from warrener.workflows.param_layers import REPLACE_KEY, as_replacement, drop_markers, merge_values
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 from warrener.workflows.templates import TEMPLATE_OPEN

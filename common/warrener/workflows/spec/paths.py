@@ -15,11 +15,11 @@ from pydantic import (
 )
 
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.core.validation_messages import (
-    describe_value,
-)
 from warrener.files.transfers.base import (
     validate_input_url,
+)
+from warrener.formats.validation_messages import (
+    describe_value,
 )
 from warrener.workflows.spec.base import is_unrendered
 

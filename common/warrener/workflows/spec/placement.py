@@ -11,8 +11,8 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from warrener.core.validation_messages import describe_value
-from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
+from warrener.formats.validation_messages import describe_value
+from warrener.formats.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.task_policy import (
     PlacementAffinity,
     PlacementPreference,

@@ -12,7 +12,7 @@ from pydantic import (
     model_validator,
 )
 
-from warrener.core.sizes import SIZE_REGEX, parse_size
+from warrener.formats.sizes import SIZE_REGEX, parse_size
 from warrener.targets.base import JobResources
 from warrener.workflows.spec.base import TaskKindSpec
 

@@ -22,12 +22,12 @@ from typing import Annotated, Any, Literal, get_args
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.core.caches import cache_by_text
-from warrener.core.duration_fields import Duration, PositiveDuration
-from warrener.core.durations import format_duration_literal
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.timezones import DAY, MAX_DATETIME, MIN_DATETIME, SUPPORTED_YEARS, get_timezone, parse_datetime
-from warrener.core.validation_messages import (
+from warrener.formats.duration_fields import Duration, PositiveDuration
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.timezones import DAY, MAX_DATETIME, MIN_DATETIME, SUPPORTED_YEARS, get_timezone, parse_datetime
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     describe_value,
@@ -37,7 +37,7 @@ from warrener.core.validation_messages import (
     format_problems,
     suggest_name,
 )
-from warrener.core.yaml_shorthands import OneOrMany
+from warrener.formats.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
 from warrener.scheduling.timetables.cron import (
     EVERY_DAY,

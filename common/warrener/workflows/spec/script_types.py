@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 
 from jinja2 import nodes
 
-from warrener.core.validation_messages import JsonPath
+from warrener.formats.validation_messages import JsonPath
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.value_types import TypePath, ValueType
 from warrener.workflows.templates import TEMPLATE_OPEN

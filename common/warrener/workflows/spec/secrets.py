@@ -12,10 +12,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
-from warrener.core.json_utils import Json
-from warrener.core.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.formats.json_utils import Json
+from warrener.formats.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
+from warrener.formats.validation_messages import JsonPath, ValidationProblem
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.params import ParamSpec
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN

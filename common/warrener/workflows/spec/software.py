@@ -22,8 +22,8 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import describe_value
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import describe_value
 from warrener.plugins import PluginError
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.targets.shell_setup import validate_module_name

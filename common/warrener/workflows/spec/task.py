@@ -10,14 +10,11 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, PlainValidator, field_validator
 
-from warrener.core.duration_fields import Duration, LeaseDuration, PositiveDuration
-from warrener.core.ids import is_valid_name
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
-from warrener.core.timezones import validate_wall_time
-from warrener.core.validation_messages import JsonPath, describe_value, format_name
-from warrener.core.yaml_shorthands import (
+from warrener.formats.duration_fields import Duration, LeaseDuration, PositiveDuration
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import validate_wall_time
+from warrener.formats.validation_messages import JsonPath, describe_value, format_name
+from warrener.formats.yaml_shorthands import (
     JsonSchemaTypeHint,
     OneOrMany,
     ShortForm,
@@ -25,6 +22,9 @@ from warrener.core.yaml_shorthands import (
     accept_boolean,
 )
 from warrener.messages.base import NameText
+from warrener.model.ids import is_valid_name
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.limits import (
     LIMIT_FAMILY_PATTERN,

@@ -26,28 +26,28 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.duration_fields import PositiveDuration
-from warrener.core.field_types import SecretReference
-from warrener.core.ids import NAME_REGEX
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import R_SUFFIXES, build_script_command, is_url, normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import (
-    JsonPath,
-    ValidationProblem,
-    describe_value,
-    format_path,
-    has_scheme,
-)
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     WritableTransfer,
     load_transfer_class,
     validate_object_url,
 )
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.field_types import SecretReference
+from warrener.formats.json_utils import Json
+from warrener.formats.names import NAME_REGEX
+from warrener.formats.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    format_path,
+    has_scheme,
+)
+from warrener.formats.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.messages.base import DigestText
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import is_target_name
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.workflows.spec.base import TaskKindSpec, allow_templates, is_unrendered
 from warrener.workflows.spec.batch_options import (
@@ -545,7 +545,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
     is_workflow_function: SkipJsonSchema[bool] = False
-    """Whether `function` is a workflow. See `warrener.sdk.driver`."""
+    """Whether `function` is a workflow. See `warrener.sdk.workflow_function.driver`."""
     state_key: SkipJsonSchema[str] = ""
     """See `WorkflowFieldsSpec.state_key`."""
     caller_env: SkipJsonSchema[str] = ""

@@ -14,17 +14,8 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from warrener.core import task_queues
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import (
-    GENERATED_TASK_PREFIX,
-    MAP_GROUP_SUFFIX,
-    SITE_BOUND_KINDS,
-    WORKERLESS_KINDS,
-    TaskKind,
-)
-from warrener.core.task_queues import SITE_BOUND_QUEUES
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
     ValidationProblem,
@@ -33,6 +24,15 @@ from warrener.core.validation_messages import (
     format_name,
     list_public_fields,
 )
+from warrener.model import task_queues
+from warrener.model.task_kinds import (
+    GENERATED_TASK_PREFIX,
+    MAP_GROUP_SUFFIX,
+    SITE_BOUND_KINDS,
+    WORKERLESS_KINDS,
+    TaskKind,
+)
+from warrener.model.task_queues import SITE_BOUND_QUEUES
 from warrener.scheduling.joins import FAILURE_CONDITIONS
 from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RESOURCE_BY_CAUSE, RetryPolicy, RetryResourceGrowth

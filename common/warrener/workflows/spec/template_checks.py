@@ -15,9 +15,9 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
+from warrener.formats.json_utils import Json, dump_json_unicode
+from warrener.formats.validation_messages import JsonPath, ValidationProblem, format_name
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, JobSpec, get_section_name

@@ -17,20 +17,20 @@ from pydantic import (
     model_validator,
 )
 
-from warrener.core.duration_fields import PositiveDuration
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.field_types import SecretReference
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.validation_messages import (
+from warrener.formats.duration_fields import PositiveDuration
+from warrener.formats.field_types import SecretReference
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import (
     JsonPath,
     ValidationProblem,
     describe_value,
     find_non_json,
     format_problems,
 )
-from warrener.core.yaml_shorthands import OneOrMany, ensure_list
+from warrener.formats.yaml_shorthands import OneOrMany, ensure_list
 from warrener.messages.base import NameText
-from warrener.scheduling.dataset_partitions import validate_partition_path
+from warrener.model.dataset_partitions import validate_partition_path
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.data_fields import (

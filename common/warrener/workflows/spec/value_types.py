@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 
 VALUE_TYPES_FIELD = "value_types"
 """The field that has the notes: in a definition for its parameters, and in a script's task for what that gets."""

@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.field_types import MAX_TOUCH_PATTERNS
-from warrener.core.ids import NAME_REGEX, NAME_RULE
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKind
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel, ensure_list
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE
+from warrener.formats.field_types import MAX_TOUCH_PATTERNS
+from warrener.formats.json_utils import Json
+from warrener.formats.names import NAME_REGEX, NAME_RULE
+from warrener.formats.validation_messages import ValidationProblem, convert_validation_error, format_name
+from warrener.formats.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel, ensure_list
 from warrener.messages.base import DigestText, NameText
+from warrener.model.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKind
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy

@@ -18,7 +18,7 @@ from functools import partial
 from itertools import islice, pairwise, takewhile
 from typing import Final
 
-from warrener.core.validation_messages import format_name
+from warrener.formats.validation_messages import format_name
 from warrener.workflows.tables.records import Record, TableError, iter_records
 from warrener.workflows.tables.workbooks import is_workbook, parse_worksheets
 

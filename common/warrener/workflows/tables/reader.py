@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice, pairwise, takewhile
 from typing import Final, NamedTuple
 
-from warrener.core.text import decode_text
-from warrener.core.validation_messages import format_name
+from warrener.formats.text import decode_text
+from warrener.formats.validation_messages import format_name
 from warrener.workflows.tables.layout import SEPARATORS, Layout, find_layout, fold_name, is_number, is_section
 from warrener.workflows.tables.records import Record, TableError
 from warrener.workflows.tables.workbooks import convert_workbook, is_workbook

@@ -18,7 +18,7 @@ from io import BytesIO
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from warrener.core.validation_messages import format_name
+from warrener.formats.validation_messages import format_name
 from warrener.workflows.tables.records import Record, TableError
 
 WORKBOOK_SUFFIXES: Final = (".xlsx", ".xlsm")

@@ -22,9 +22,8 @@ from typing import Any
 from jinja2 import Environment, TemplateSyntaxError, nodes
 
 from warrener.core.caches import cache_by_text
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunResultBeforeFinally
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
     ValidationProblem,
@@ -33,6 +32,7 @@ from warrener.core.validation_messages import (
     format_path,
     suggest_name,
 )
+from warrener.model.run_states import RunResultBeforeFinally
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.evaluator import NODE_EVALUATORS, TESTS, evaluate, validate_constant
 from warrener.workflows.templates.filters import (

@@ -14,8 +14,8 @@ from typing import Any
 
 from jinja2 import nodes
 
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
 from warrener.workflows.templates.filters import (
     FILTERS,
     FileList,

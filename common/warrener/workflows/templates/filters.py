@@ -13,12 +13,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from warrener.core.cpu_limit import get_cpu_limit_error
-from warrener.core.timezones import get_timezone
-from warrener.core.validation_messages import describe_value, format_name
+from warrener.formats.timezones import get_timezone
+from warrener.formats.validation_messages import describe_value, format_name
 from warrener.workflows.templates import time_filters
 
 if TYPE_CHECKING:
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
 
 MAX_RENDERED_CHARS = 1024 * 1024
 """The maximum number of characters that the templates of one task spec may produce, including intermediate values."""

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 from jinja2 import nodes
 
-from warrener.core.durations import parse_duration
-from warrener.core.sizes import parse_size
-from warrener.core.validation_messages import format_name, suggest_name
+from warrener.formats.durations import parse_duration
+from warrener.formats.sizes import parse_size
+from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import parse_template

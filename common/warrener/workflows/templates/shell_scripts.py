@@ -15,9 +15,9 @@ from pathlib import PurePosixPath
 from jinja2 import nodes
 
 from warrener.core.caches import cache_by_text
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import describe_value, format_name
-from warrener.sdk.task_fields import OPTION_STRING_PATTERN
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import describe_value, format_name
+from warrener.sdk.workflow_function.task_fields import OPTION_STRING_PATTERN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import (

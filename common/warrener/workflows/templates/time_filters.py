@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta, timezone
 from typing import cast
 from zoneinfo import ZoneInfo
 
-from warrener.core.json_utils import Json
-from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
-from warrener.core.validation_messages import describe_value
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
+from warrener.formats.validation_messages import describe_value
 
 _UNIT_DURATIONS = {
     "minutes": timedelta(minutes=1), "hours": timedelta(hours=1), "days": DAY, "weeks": 7 * DAY,

@@ -28,7 +28,6 @@ from warrener.api.admin import WorkerView
 from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
 from warrener.core.system.processes import is_running
-from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.locks import try_lock
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
@@ -37,6 +36,7 @@ from warrener.fs.safe_io import (
     open_regular_file,
     read_regular_file,
 )
+from warrener.model.task_kinds import SERVICE_BY_KIND
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
 from warrener_plugins.autoscaler.config import ScalingGroupConfig
 from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers

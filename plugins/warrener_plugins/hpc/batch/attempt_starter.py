@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.shell_and_paths import keep_exported_functions
+from warrener.model.ids import AttemptRef, TaskRef
 from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory

@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
-from warrener.core.redaction import is_credential_variable
+from warrener.formats.redaction import is_credential_variable
 from warrener.targets.host_checks import HostCommandResult, get_base_env, run_command
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.slurm import build_slurm_env

@@ -19,8 +19,8 @@ from hashlib import sha256
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.pilots import PilotConfig
+from warrener.model.ids import AttemptRef, RunId, TaskRef
+from warrener.model.pilots import PilotConfig
 from warrener.runner.files import read_text
 from warrener.targets.base import (
     Job,

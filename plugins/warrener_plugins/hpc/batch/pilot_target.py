@@ -37,10 +37,10 @@ from typing import Literal
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, TaskRef
-from warrener.core.pilots import PilotConfig
-from warrener.core.sizes import format_binary_size
+from warrener.formats.sizes import format_binary_size
 from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.model.ids import AttemptRef, TaskRef
+from warrener.model.pilots import PilotConfig
 from warrener.runner.batch import PILOT_MEMORY_MESSAGE
 from warrener.runner.files import read_text, remove_file
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.runner.slurm import is_slurm_memory_kill
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter

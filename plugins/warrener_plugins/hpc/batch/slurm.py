@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, partial
 from typing import Final
 
-from warrener.core.pilots import PilotConfig
+from warrener.model.pilots import PilotConfig
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
 from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
 from warrener_plugins.hpc.batch.base import (

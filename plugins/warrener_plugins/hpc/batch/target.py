@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Literal
 
 from warrener.core.errors import FencedError, TaskFailedError
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (

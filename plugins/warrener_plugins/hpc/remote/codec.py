@@ -19,7 +19,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,

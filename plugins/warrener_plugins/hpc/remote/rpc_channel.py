@@ -13,7 +13,6 @@ from typing import Any, Protocol
 import structlog
 
 from warrener.core.backoff import Backoff
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import (
     DiskFullError,
     FailureCause,
@@ -23,6 +22,7 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.files.base import WaitReporter
+from warrener.formats.control_characters import shorten_reason
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.bootstrap import build_helper_archive

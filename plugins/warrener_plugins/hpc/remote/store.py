@@ -25,7 +25,6 @@ from pydantic import Field, StrictBytes, TypeAdapter
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, WarrenerError
-from warrener.core.ids import AttemptRef, is_run_id
 from warrener.files.base import AbsoluteInputs, OtherSites, Program, ProgressReporter, wait_reporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import KEY_PATTERN, Entry, parse_entry
@@ -36,6 +35,7 @@ from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey, SiteUsage
 from warrener.messages.dispatches import RunSite
+from warrener.model.ids import AttemptRef, is_run_id
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote import store_server
 from warrener_plugins.hpc.remote.rpc_channel import (

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from warrener.core.errors import DiskFullError, FailureCause, InvalidSettingsError, TaskFailedError, UnavailableError
-from warrener.core.sizes import format_binary_size
 from warrener.files.digests import lock, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.relay import open_relayed_store
 from warrener.files.workspace import open_store
+from warrener.formats.sizes import format_binary_size
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_format import check_site_format
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout

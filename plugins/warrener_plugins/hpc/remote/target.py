@@ -16,8 +16,8 @@ from typing import Any, Literal
 from pydantic import TypeAdapter
 
 from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
-from warrener.core.ids import AttemptRef
 from warrener.files.base import TargetOutage, wait_reporter
+from warrener.model.ids import AttemptRef
 from warrener.targets.base import (
     FailoverHeartbeatRecord,
     Job,

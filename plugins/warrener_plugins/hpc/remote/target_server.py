@@ -20,8 +20,6 @@ from pathlib import Path
 from typing import Any
 
 from warrener.core.errors import FencedError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.pilots import PilotConfig
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache, lock
 from warrener.files.local_access import LocalAccess
@@ -31,6 +29,8 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_format import mark_site_format
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, measure_site, register_owner, survey_site
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.pilots import PilotConfig
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
@@ -51,7 +51,7 @@ from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
-"""Marks a job that calls a Python function. See `warrener.sdk.job`."""
+"""Marks a job that calls a Python function. See `warrener.sdk.task_process.job`."""
 
 
 def main(options: dict[str, Any]) -> None:

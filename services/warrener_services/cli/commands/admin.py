@@ -61,9 +61,9 @@ def migrate(*, as_json: JsonOption = False) -> None:
     import asyncio
 
     from warrener.config.settings import Settings
-    from warrener.db.store import open_store
     from warrener.runtime.logs import configure_logs
     from warrener_services.cli.local_settings import read_settings
+    from warrener_services.control_plane.db.store import open_store
 
     async def migrate_store(settings: Settings) -> None:
         async with open_store(settings.store_url) as store:

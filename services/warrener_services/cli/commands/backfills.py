@@ -177,7 +177,7 @@ def _watch_runs(client: Client, backfill: BackfillResponse, *, is_quiet: bool) -
 
 def _show_run(client: Client, run: str) -> None:
     """Show a run's progress until it ends, and then its result."""
-    from warrener.core.timezones import format_timestamp
+    from warrener.formats.timezones import format_timestamp
     from warrener.local.run_progress.follower import RunFollower
     from warrener.local.run_summary import summarize_run
     from warrener_services.cli.formatting.live_view import display_progress

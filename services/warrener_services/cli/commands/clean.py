@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.sizes import format_size
+from warrener.formats.sizes import format_size
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line, print_stderr, print_table
 from warrener_services.cli.options import (

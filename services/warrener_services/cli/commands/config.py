@@ -104,7 +104,7 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
 def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     from warrener.config.base import PRESETS
     from warrener.config.dynamic import DYNAMIC_SETTINGS
-    from warrener.core.validation_messages import suggest_name
+    from warrener.formats.validation_messages import suggest_name
     from warrener_services.cli.settings_reference import format_default, format_value, get_descriptions
 
     if name not in get_descriptions():

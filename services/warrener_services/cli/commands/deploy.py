@@ -111,7 +111,7 @@ def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = Non
 
 
 def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
-    from warrener.core.yaml_shorthands import ensure_list
+    from warrener.formats.yaml_shorthands import ensure_list
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     if view.state == "unscheduled" and definition.definition.get("application"):

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.durations import format_duration
 from warrener.core.errors import PROXY_ERROR_MARKER, InvalidRequestError, UnavailableError
+from warrener.formats.durations import format_duration
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import now, print_json, print_table, render_state
 from warrener_services.cli.local_settings import read_settings

@@ -46,7 +46,7 @@ def init(
         print_line("\nTo use one: warrener workflows init pipeline")
         return
     if template not in TEMPLATES:
-        from warrener.core.validation_messages import suggest_name
+        from warrener.formats.validation_messages import suggest_name
 
         raise InvalidRequestError(
             f"there is no template {template!r}; use {', '.join(TEMPLATES)}{suggest_name(template, TEMPLATES)}"

@@ -123,8 +123,8 @@ def _log_in_interactively(address: GatewayAddress, *, opens_browser: bool) -> St
 
     from warrener.api.login import compute_login_challenge, is_login_code
     from warrener.client.credentials import StoredCredential
-    from warrener.client.state_directory import get_default_state_dir
     from warrener.client.sync_client import Client
+    from warrener.config.state_directory import get_default_state_dir
 
     with Client(address) as client:
         page = client.get_login_options().single_sign_on_url

@@ -32,7 +32,7 @@ from warrener_services.cli.options import (
 
 if TYPE_CHECKING:
     from warrener.api.admin import ApplyResponse, ObjectChange
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
 
 
 def _format_kinds(*verbs: Verb) -> str:
@@ -142,7 +142,7 @@ def apply(
     up this host. Deleting anything, or shortening a retention, needs a confirmation or --yes. If anything in the
     file is invalid, nothing changes.
     """
-    from warrener.core.validation_messages import find_non_json, format_path, format_problems
+    from warrener.formats.validation_messages import find_non_json, format_path, format_problems
     from warrener.workflows.yaml_reader import build_locator, parse_yaml, read_source_file
     from warrener_services.cli.input_parsing import read_stdin
 

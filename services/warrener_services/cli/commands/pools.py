@@ -10,7 +10,7 @@ from urllib.parse import SplitResult, unquote
 
 import typer
 
-from warrener.core.pools import DEFAULT_POOL
+from warrener.model.pools import DEFAULT_POOL
 from warrener_services.cli.broker_users import parse_broker_address
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskState, TaskTransition
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
+from warrener.model.task_states import TaskState, TaskTransition
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line
 from warrener_services.cli.options import RunArgument, open_client
@@ -98,7 +98,7 @@ def report(
 
 def _add_results(client: Client, content: RunReport) -> RunReport:
     """Return a report with what the run's function has returned, and with the files that the run has published."""
-    from warrener.sdk.driver import DRIVER_TASK
+    from warrener.sdk.workflow_function.driver import DRIVER_TASK
     from warrener_services.gateway.web.embedded_results import embed_files
     from warrener_services.gateway.web.run_results import build_run_results
 

@@ -30,7 +30,7 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from warrener.api.runs import RunCommandResponse, RunDetailView
     from warrener.client.sync_client import Client
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
     from warrener.workflows.spec.params import ParamSpec
 
 

@@ -13,7 +13,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener.core.gc_tuning import pause_collection, skip_collection_at_exit
-from warrener.core.task_states import TaskRole
+from warrener.model.task_states import TaskRole
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
     ClassOption,
@@ -46,7 +46,7 @@ from warrener_services.cli.working_directory import check_working_directory
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, Selector
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
     from warrener.local.run_summary import RunSummary
     from warrener.local.runner import FinishedRun
     from warrener.workflows.planning.definition import WorkflowDefinition

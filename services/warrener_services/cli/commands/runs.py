@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
-from warrener.core.run_states import RunState, get_display_run_state
-from warrener.core.sizes import format_size
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskRole, TaskState
+from warrener.formats.durations import format_elapsed
+from warrener.formats.sizes import format_size
+from warrener.model.run_states import RunState, get_display_run_state
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
+from warrener.model.task_states import TaskRole, TaskState
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -131,7 +131,7 @@ def list_runs(
     as_json: JsonOption = False,
 ) -> None:
     """List runs, newest first. A run that was resumed or rerun appears once, as the latest run of its chain."""
-    from warrener.core.ids import is_run_id
+    from warrener.model.ids import is_run_id
     from warrener_services.cli.formatting.monitoring import print_failed_runs
 
     states = validate_states([*(state or []), *["failed"] * failed], [*RunState])
@@ -168,7 +168,7 @@ def list_runs(
 
 def _print_runs(runs: Sequence[RunView]) -> None:
     """Print one row per run. The last two columns appear only if a run has a value in them."""
-    from warrener.core.timezones import format_timestamp
+    from warrener.formats.timezones import format_timestamp
 
     columns: dict[str, list[str | Text]] = {
         "RUN": [run.id for run in runs],
@@ -412,7 +412,7 @@ def _list_active_runs(client: Client, tag: str) -> list[str]:
 
 def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list[str], int]:
     """Cancel runs and print the rejections. Return the IDs of the runs that will be cancelled, and the exit code."""
-    from warrener.core.ids import is_run_id
+    from warrener.model.ids import is_run_id
 
     ids: dict[str, None] = {}
     problems: list[str] = []

@@ -93,9 +93,9 @@ def down() -> None:
 
     Detached runs are interrupted. The next command that needs a server starts a new one.
     """
-    from warrener.client import state_directory as states
     from warrener.client.local_server import find_state_dir, is_gateway_configured
     from warrener.client.remote.locations import recall_location
+    from warrener.config import state_directory as states
     from warrener.config.config_file import load_configuration
 
     configuration = load_configuration()

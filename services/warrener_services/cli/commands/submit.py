@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.core.task_states import BUILD_ROLES, TaskRole
+from warrener.model.task_states import BUILD_ROLES, TaskRole
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import (
     OverloadRetryPrinter,
@@ -40,7 +40,7 @@ from warrener_services.cli.working_directory import check_working_directory
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
-    from warrener.core.validation_messages import ValidationProblem
+    from warrener.formats.validation_messages import ValidationProblem
     from warrener.workflows.planning.definition import WorkflowDefinition
 
 

@@ -123,9 +123,9 @@ def _load_target_settings(name: str | None, profile: str | None) -> Settings:
         InvalidRequestError: If `name` is the name of a target other than the configured one.
     """
     from warrener.config.settings import Settings
-    from warrener.core.task_queues import LOCAL_TARGET
-    from warrener.core.validation_messages import format_name
+    from warrener.formats.validation_messages import format_name
     from warrener.local.embedded import apply_target_flags
+    from warrener.model.task_queues import LOCAL_TARGET
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")

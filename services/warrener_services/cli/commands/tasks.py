@@ -117,7 +117,7 @@ def list_tasks(
 
 
 def _list_all_tasks(states: Sequence[str], workflow: str | None, limit: int, *, as_json: bool) -> None:
-    from warrener.core.task_states import TaskState
+    from warrener.model.task_states import TaskState
     from warrener_services.cli.formatting.monitoring import print_timed_tasks
 
     validate_states(states, [*TaskState])

@@ -63,10 +63,10 @@ def ui(
     from warrener.client.gateway_address import build_gateway_address
     from warrener.client.local_server import UiSession, is_gateway_configured
     from warrener.client.responses import GatewayNotRunningError
-    from warrener.client.state_directory import get_default_state_dir
     from warrener.client.sync_client import Client
     from warrener.config.config_file import load_configuration
     from warrener.config.settings import Settings
+    from warrener.config.state_directory import get_default_state_dir
 
     select_profile(profile)
     names = split_run_and_task(run) if run else None
@@ -105,7 +105,7 @@ def ui(
 
 def _serve_remote_ui(client: Client, address: GatewayAddress, path: str, *, no_browser: bool) -> None:
     """Show the web UI of a server behind an agent on a port of this host, until Ctrl-C."""
-    from warrener.client.state_directory import get_default_state_dir
+    from warrener.config.state_directory import get_default_state_dir
 
     assert address.remote is not None
     base_url = f"http://127.0.0.1:{address.remote.serve_ui()}"
@@ -133,7 +133,7 @@ def _print_link(login: LoginUrlView) -> None:
 def _find_page(client: Client, run: str, task: str | None) -> str:
     """Return the path of a run's or a task's page. A prefix or `last` is resolved, so that the page stays the same."""
     from warrener.api.links import build_run_path, build_task_path
-    from warrener.core.ids import is_run_id
+    from warrener.model.ids import is_run_id
 
     try:
         run = client.get_status(run, max_tasks=0).id

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.sizes import format_size
-from warrener.core.users import BUILT_IN_USER, DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
+from warrener.formats.sizes import format_size
+from warrener.model.users import BUILT_IN_USER, DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_list, print_result, print_stderr
 from warrener_services.cli.options import JsonOption, fetch_all_pages, open_client
 
 if TYPE_CHECKING:
     from warrener.api.users import IdentityView, NewTokenView, UserView
-    from warrener.db.base import Transaction
+    from warrener_services.control_plane.db.base import Transaction
 
 _UserArgument = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.")]
 _ProjectArgument = Annotated[str, typer.Argument(metavar="PROJECT", help="The project's name.")]
@@ -307,12 +307,12 @@ def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
 
     from warrener.api.users import NewTokenView
     from warrener.config.settings import Settings
-    from warrener.core.durations import parse_duration
-    from warrener.db.rows.audit import AuditEventRow
-    from warrener.db.rows.users import UserRow
-    from warrener.db.store import open_store
-    from warrener.db.user_changes import change_user
+    from warrener.formats.durations import parse_duration
     from warrener_services.cli.local_settings import read_settings
+    from warrener_services.control_plane.db.rows.audit import AuditEventRow
+    from warrener_services.control_plane.db.rows.users import UserRow
+    from warrener_services.control_plane.db.store import open_store
+    from warrener_services.control_plane.db.user_changes import change_user
 
     if not is_user_name(name):
         raise InvalidRequestError(f"{name!r}: {USER_NAME_RULE}")

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.durations import format_elapsed
 from warrener.core.errors import GatewayUnavailableError, InvalidRequestError, NotFoundError
+from warrener.formats.durations import format_elapsed
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -200,7 +200,7 @@ def _format_member_row(member: GossipMemberView) -> tuple[str | Text, ...]:
 
 
 def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
-    from warrener.core.validation_messages import suggest_name
+    from warrener.formats.validation_messages import suggest_name
 
     for worker in found:
         if worker.name == name:

@@ -168,7 +168,7 @@ def trigger(
 
     Example: warrener workflows trigger nightly --watch
     """
-    from warrener.core.json_utils import dump_json
+    from warrener.formats.json_utils import dump_json
     from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_services.cli.formatting.live_view import watch_run
     from warrener_services.cli.input_parsing import read_params
@@ -225,7 +225,7 @@ def preview(
     as_json: JsonOption = False,
 ) -> None:
     """Show when a schedule would fire. This needs no server."""
-    from warrener.core.timezones import format_timestamp
+    from warrener.formats.timezones import format_timestamp
     from warrener_services.cli.formatting.schedules import format_local_time
 
     options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
@@ -263,7 +263,7 @@ def _read_schedule_file(file: str) -> Schedule:
 
 
 def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
-    from warrener.core.validation_messages import ValidationProblem, format_path, format_problems
+    from warrener.formats.validation_messages import ValidationProblem, format_path, format_problems
     from warrener.workflows.spec.schedule import parse_schedule
 
     problems: list[ValidationProblem] = []
@@ -273,7 +273,7 @@ def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
 
 
 def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, maximum: int) -> list[datetime]:
-    from warrener.core.timezones import MAX_DATETIME, parse_datetime
+    from warrener.formats.timezones import MAX_DATETIME, parse_datetime
     from warrener.scheduling.timetables.schedule import EPSILON
 
     try:

@@ -15,8 +15,8 @@ from warrener.config.settings import Settings
 from warrener.config.transport_security import TransportSecurity, get_tls_remedy, get_transport_security
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreRejectedError, StoreUnavailableError
-from warrener.core.task_kinds import TaskKind
-from warrener.db.inspection import StoreDiagnostics, inspect_store
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.inspection import StoreDiagnostics, inspect_store
 
 _BROKER_SUBJECT = "broker"
 _TESTED_VERSIONS = ((3, 10), (4, 3))

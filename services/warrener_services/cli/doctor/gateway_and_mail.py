@@ -16,13 +16,13 @@ import httpx
 from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import build_gateway_address
-from warrener.client.state_directory import STATE_DIR_NAME, read_record
 from warrener.config.http_clients import create_http_client
 from warrener.config.settings import Settings
+from warrener.config.state_directory import STATE_DIR_NAME, read_record
 from warrener.config.transport_security import create_https_context
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerError, describe_error
-from warrener.core.redaction import redact_secrets
+from warrener.formats.redaction import redact_secrets
 
 if TYPE_CHECKING:
     from warrener_services.alerts.routing import AlertRouter

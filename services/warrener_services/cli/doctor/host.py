@@ -24,8 +24,8 @@ from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.sizes import format_size
 from warrener.files.local_access import LocalAccess, get_fixed_part
+from warrener.formats.sizes import format_size
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups

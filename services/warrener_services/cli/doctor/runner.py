@@ -19,10 +19,10 @@ from rich.table import Table
 from rich.text import Text
 
 from warrener.config.settings import Settings
-from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, skipped
 from warrener.core.errors import WarrenerError
-from warrener.core.redaction import redact_secrets
+from warrener.formats.control_characters import shorten_reason, strip_control_characters
+from warrener.formats.redaction import redact_secrets
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, pool_units, targets
 from warrener_services.cli.doctor.host import DoctorCheck

@@ -20,18 +20,23 @@ from warrener.client.gateway_address import build_gateway_address
 from warrener.client.responses import GatewayNotRunningError
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, ok, skipped, warning
-from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidSettingsError, TaskFailedError, UnavailableError, WarrenerError
-from warrener.core.ids import AttemptRef, new_run_id
-from warrener.core.task_queues import LOCAL_TARGET
+from warrener.formats.durations import format_duration
+from warrener.model.alerts import to_single_line
+from warrener.model.ids import AttemptRef, new_run_id
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.plugins import PluginError
-from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.provider import HOST_SUBJECT, TargetProvider, format_command_error
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.targets.site_files import open_other_sites
 from warrener.worker.targets import create_provider
-from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
+from warrener.workflows.targets_config import (
+    EMPTY_TARGETS_CONFIG,
+    TargetsConfig,
+    TargetSpec,
+    parse_targets_config,
+)
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'

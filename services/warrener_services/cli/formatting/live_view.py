@@ -21,33 +21,33 @@ from rich.table import Table
 from rich.text import Text
 
 from warrener.api.descriptions.pilots import format_pilot_totals
-from warrener.api.run_files import RunDirectoryView
-from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
-from warrener.client.sync_client import Client
-from warrener.config.settings import Settings
-from warrener.core.control_characters import shorten_reason, strip_control_characters
-from warrener.core.errors import ConflictError, WarrenerError
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.core.shell_and_paths import is_url
-from warrener.core.sizes import format_size
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.fs.site_layout import SiteLayout
-from warrener.local.published_files import PublishedFiles, download_results, find_own_upload
-from warrener.local.run_progress.follower import RunFollower
-from warrener.local.run_progress.printer import ProgressPrinter
-from warrener.local.run_progress.task_display import (
+from warrener.api.descriptions.task_display import (
     count_progress,
     format_run_time,
     format_task_time,
     get_display_state,
     list_top_level_tasks,
 )
+from warrener.api.run_files import RunDirectoryView
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import TaskView
+from warrener.client.sync_client import Client
+from warrener.config.settings import Settings
+from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.shell_and_paths import is_url
+from warrener.formats.control_characters import shorten_reason, strip_control_characters
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_size
+from warrener.fs.site_layout import SiteLayout
+from warrener.local.published_files import PublishedFiles, download_results, find_own_upload
+from warrener.local.run_progress.follower import RunFollower
+from warrener.local.run_progress.printer import ProgressPrinter
 from warrener.local.run_progress.updates import ProgressCallback, RunProgress
 from warrener.local.run_summary import RunSummary, summarize_run
 from warrener.local.time_left import TimeLeft
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (

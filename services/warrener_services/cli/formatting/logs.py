@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from warrener.client.requests import LONG_POLL_S
-from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import LAST_RUN_NAME
-from warrener.core.task_states import HIDDEN_ROLES, TaskRole, TaskState
+from warrener.formats.control_characters import strip_control_characters
+from warrener.model.ids import LAST_RUN_NAME
+from warrener.model.task_states import HIDDEN_ROLES, TaskRole, TaskState
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
 from warrener_services.cli.run_reader import RunReader
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from rich.cells import cell_len, set_cell_size
 
-from warrener.core.durations import format_duration
+from warrener.formats.durations import format_duration
 from warrener_services.cli.formatting.terminal import (
     create_console,
     format_age,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from warrener.core.control_characters import shorten_reason
+from warrener.formats.control_characters import shorten_reason
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
     from warrener.api.datasets_and_events import CircuitBreakerView, EventConsumerView, SubscriptionView
     from warrener.api.kinds import ObjectReference
-    from warrener.core.json_utils import Json
+    from warrener.formats.json_utils import Json
     from warrener.workflows.scheduling_policy import SchedulingPolicy, TaskClassSpec
 
 _MAX_LISTED_SHARES = 30
@@ -270,7 +270,7 @@ def _format_fields(fields: Mapping[str, object]) -> str:
 
 
 def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, ...]:
-    from warrener.core.durations import format_duration_literal
+    from warrener.formats.durations import format_duration_literal
 
     reserve = fields.reserve
     allow = fields.allow

@@ -13,14 +13,14 @@ from rich.text import Text
 from warrener.api.descriptions.audit_log import format_audit_action
 from warrener.api.descriptions.job_locations import format_job, format_partial_output
 from warrener.api.descriptions.map_progress import format_map_progress
-from warrener.core.control_characters import shorten_reason, strip_control_characters
-from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState, get_display_run_state
-from warrener.core.sizes import format_binary_size, format_size
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
+from warrener.formats.control_characters import shorten_reason, strip_control_characters
+from warrener.formats.durations import format_duration, format_elapsed
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_binary_size, format_size
+from warrener.model.run_states import FINAL_RUN_STATES, RunState, get_display_run_state
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import (
     HIDDEN_ROLES,
     IN_FLIGHT_STATES,
     LEASED_STATES,
@@ -353,8 +353,8 @@ def _format_table(output: Json) -> str:
     """Format an output as pandas would, or return "" unless it is a frame in Arrow that is not stored in a file."""
     if get_tag(output) != "pandas":
         return ""
-    from warrener.sdk.serialization import Decoder
     from warrener.sdk.storage import ValueStore
+    from warrener.sdk.values.serialization import Decoder
 
     try:
         return format_block(repr(Decoder(ValueStore(VALUES_DIR), may_import=False).decode(output)))

@@ -12,9 +12,9 @@ from warrener.api.schedules import (
     ScheduleView,
     UpcomingOccurrenceView,
 )
-from warrener.core.durations import format_duration
-from warrener.core.json_utils import dump_json
-from warrener.core.timezones import format_timestamp, get_timezone, list_timezone_names
+from warrener.formats.durations import format_duration
+from warrener.formats.json_utils import dump_json
+from warrener.formats.timezones import format_timestamp, get_timezone, list_timezone_names
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from warrener.core.control_characters import shorten_reason, strip_control_characters
-from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, OverloadedError
+from warrener.formats.control_characters import shorten_reason, strip_control_characters
+from warrener.formats.durations import format_duration
 
 if TYPE_CHECKING:
     from pydantic import BaseModel

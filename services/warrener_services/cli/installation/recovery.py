@@ -23,8 +23,8 @@ from warrener.api.installation import SERVER_HOST
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
 from warrener.core.errors import UnavailableError
+from warrener.model.alerts import Alert, AlertKind
 from warrener.runtime.messaging import send_alert
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.cli.backup import SERVER_DIR, VerifiedBackup, create_backup, restore_backup
 from warrener_services.cli.backup_archives import BackupArchives
 from warrener_services.cli.formatting.terminal import print_stderr

@@ -33,13 +33,10 @@ from warrener.core.errors import (
     UnavailableError,
     WarrenerError,
 )
-from warrener.core.json_utils import Json
-from warrener.core.pools import DEFAULT_POOL, parse_pool_user
-from warrener.core.validation_messages import convert_validation_error, format_problems
-from warrener.db import migrations
-from warrener.db.rows.pools import PoolRow
-from warrener.db.store import open_store
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import convert_validation_error, format_problems
 from warrener.messages.signing import create_keys
+from warrener.model.pools import DEFAULT_POOL, parse_pool_user
 from warrener.plugins import require_extra
 from warrener_services.cli.broker_users import build_installation_definitions
 from warrener_services.cli.formatting.terminal import print_stderr
@@ -56,6 +53,9 @@ from warrener_services.cli.installation.host import (
     write_file,
 )
 from warrener_services.cli.installation.units import HostFile, Installation, JoinDefinition
+from warrener_services.control_plane.db import migrations
+from warrener_services.control_plane.db.rows.pools import PoolRow
+from warrener_services.control_plane.db.store import open_store
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -25,7 +25,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from warrener.client import state_directory as states
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.installation import INSTALLATIONS_DIR
@@ -41,6 +40,7 @@ from warrener.client.remote.protocol import (
     open_stream_pair,
 )
 from warrener.client.remote.wheels import WHEELS_SERVICE, receive_wheels
+from warrener.config import state_directory as states
 from warrener.config.config_file import NO_CONFIGURATION
 from warrener.config.target_address import read_display_names
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, WarrenerError

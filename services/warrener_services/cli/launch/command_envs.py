@@ -20,13 +20,13 @@ from datetime import UTC, datetime
 from functools import partial
 
 from warrener.core.errors import ConflictError, NotFoundError, StoreUnavailableError
-from warrener.core.ids import RunId
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.runs import RunRow
+from warrener.fs.command_context import COMMAND_LOOKUP, CommandContext
 from warrener.fs.permissions import FilePermissions
-from warrener.runtime.command_context import COMMAND_LOOKUP, CommandContext
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
 
 _MAX_CACHED_RUNS = 10_000
 _MIN_PRUNED_ENVS = 100
@@ -120,7 +120,7 @@ class CommandEnvStore:
             _add_command(tx, run.id, "resume", "a command has supplied the run's variables")
 
     def _lacks_variables(self, run: RunRow, env_id: str | None) -> bool:
-        from warrener_services.gateway.command_variables import list_unknown_variables
+        from warrener_services.gateway.runs.command_variables import list_unknown_variables
 
         context = self._envs.get(env_id or "")
         return bool(list_unknown_variables(run, None if context is None else context.variables))

@@ -26,8 +26,8 @@ from typing import TYPE_CHECKING, NoReturn
 
 from warrener.client.fingerprint import list_installation_times, list_relevant_variables
 from warrener.client.local_server import is_gateway_configured
-from warrener.client.state_directory import COMMAND_SOCKET, ServerClaim
 from warrener.config.config_file import load_configuration
+from warrener.config.state_directory import COMMAND_SOCKET, ServerClaim
 from warrener.config.target_address import LOCAL_TYPE
 from warrener.core.errors import WarrenerError
 from warrener.core.gc_tuning import end_service_imports

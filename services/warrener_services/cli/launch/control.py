@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.client.fingerprint import list_installation_times
-from warrener.client.state_directory import (
+from warrener.config.state_directory import (
     TOUCH_INTERVAL_S,
     ControlConnection,
     ServerClaim,
@@ -38,8 +38,8 @@ from warrener.core.errors import (
     flatten_exceptions,
 )
 from warrener.core.system.processes import list_descendants
+from warrener.fs.command_context import CommandContext
 from warrener.fs.permissions import FilePermissions
-from warrener.runtime.command_context import CommandContext
 from warrener_services.cli.launch.other_hosts import answer_calls
 
 if TYPE_CHECKING:

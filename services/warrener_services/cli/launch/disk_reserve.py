@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from warrener.client.state_directory import MIN_FREE_BYTES
+from warrener.config.state_directory import MIN_FREE_BYTES
 from warrener.core.concurrency import wait_for_event
 from warrener.core.system.files import allocate_space
 

@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from importlib import import_module
 from pathlib import Path
 
-from warrener.client.state_directory import ServerClaim, read_record
+from warrener.config.state_directory import ServerClaim, read_record
 from warrener.core.gc_tuning import begin_service_imports, has_user_modules
 from warrener.core.utf8_mode import restart_in_utf8_mode
 from warrener_services.cli.launch.control import ControlServer

@@ -11,7 +11,7 @@ forwards signals and waits. If there is no such server, or if it declines, the c
     server   4 bytes with the child's negated wait status, which cannot be mistaken for a process ID
 
 This module avoids even `json` and `pathlib`, because they would add much to its time. For the same reason, it
-repeats a few file names of `warrener.client.state_directory`.
+repeats a few file names of `warrener.config.state_directory`.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ from pathlib import Path
 from warrener.config.config_file import Configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.task_kinds import TaskKind
 from warrener_services.cli.launch.local_settings import get_local_settings, load_local_settings
 
 
@@ -25,8 +25,8 @@ async def stop_local_jobs(settings: Settings) -> int:
     from warrener.targets.local import stop_all_jobs
     from warrener.worker.startup import get_site, get_worker_name
     from warrener.worker.targets import get_served_targets
-    from warrener_services.job_submission.launcher import is_owned_by
-    from warrener_services.job_submission.output_swap import OutputSwaps
+    from warrener_services.job_submission.attempts.launcher import is_owned_by
+    from warrener_services.job_submission.project.output_swap import OutputSwaps
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
     site = get_site(settings)

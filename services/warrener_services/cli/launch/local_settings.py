@@ -13,7 +13,7 @@ from warrener.client.local_server import LocalServerSession
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.config.target_address import TARGETS_DIR
 from warrener.core.errors import InvalidRequestError
-from warrener.core.task_queues import LOCAL_TARGET
+from warrener.model.task_queues import LOCAL_TARGET
 
 BROKER = "memory://"
 

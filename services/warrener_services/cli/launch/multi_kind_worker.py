@@ -15,9 +15,9 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.task_kinds import SERVICE_BY_KIND
-from warrener.core.task_queues import get_app_queue
-from warrener.core.validation_messages import suggest_name
+from warrener.formats.validation_messages import suggest_name
+from warrener.model.task_kinds import SERVICE_BY_KIND
+from warrener.model.task_queues import get_app_queue
 from warrener.runtime.health import OFF
 from warrener.worker.functions.worker import Worker, load_apps
 

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 from warrener.config.settings import Settings
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import StoreUnavailableError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_queues import get_queue_app
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_queues import get_queue_app
 from warrener.runtime.readiness import READY_CALLBACK
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 if TYPE_CHECKING:
     from warrener_services.job_submission.on_demand import OnDemandExecutor

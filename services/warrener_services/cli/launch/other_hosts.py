@@ -24,7 +24,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.state_directory import explain_os_errors, read_record
+from warrener.config.state_directory import explain_os_errors, read_record
 from warrener.core.errors import GatewayUnavailableError
 from warrener.core.system.host import get_host_name
 

@@ -22,9 +22,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.client import state_directory as states
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.locations import read_private_json, write_private_json
+from warrener.config import state_directory as states
 from warrener.config.config_file import NO_CONFIGURATION
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.core.system.processes import list_descendants

@@ -35,20 +35,20 @@ from warrener.config.target_address import TARGETS_DIR
 from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import ACCOUNT_SEPARATOR, LOCAL_TARGET, get_queue_target, get_queue_targets
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
-from warrener.db.rows.tasks import TaskRow
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.embedded import apply_target_flags
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import ACCOUNT_SEPARATOR, LOCAL_TARGET, get_queue_target, get_queue_targets
 from warrener.plugins import PluginError
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener_services.cli.launch.local_settings import read_target
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 if TYPE_CHECKING:
     from warrener_services.job_submission.executor import JobExecutor

@@ -8,7 +8,23 @@ from functools import partial
 from itertools import chain, count
 from typing import Any, NamedTuple
 
-from warrener.cache.cache_keys import (
+from warrener.core.cpu_limit import CpuTimeLimit
+from warrener.core.errors import TaskFailedError
+from warrener.formats.json_utils import Json
+from warrener.messages.files import (
+    MAX_LAYERS,
+    InputDigests,
+    InputQuery,
+    Layer,
+    TaskFiles,
+    hash_layers,
+    parse_task_files,
+)
+from warrener.model.task_states import NO_RESULT_REASON
+from warrener.scheduling.wait_state import ExaminedInputs
+from warrener.workflows.planning.plan import TaskPlan
+from warrener.workflows.planning.unresolved_spec import TaskResults, may_read_tasks
+from warrener_services.control_plane.cache.cache_keys import (
     PickleScope,
     WorkKey,
     compute_task_id,
@@ -17,7 +33,7 @@ from warrener.cache.cache_keys import (
     may_have_trace,
     needs_input_digests,
 )
-from warrener.cache.resolve import (
+from warrener_services.control_plane.cache.resolve import (
     FORCED_REASON,
     Execute,
     Follow,
@@ -30,25 +46,9 @@ from warrener.cache.resolve import (
     list_entry_keys,
     resolve,
 )
-from warrener.core.cpu_limit import CpuTimeLimit
-from warrener.core.errors import TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.task_states import NO_RESULT_REASON
-from warrener.db.base import Transaction
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.runs import RunRow
-from warrener.messages.files import (
-    MAX_LAYERS,
-    InputDigests,
-    InputQuery,
-    Layer,
-    TaskFiles,
-    hash_layers,
-    parse_task_files,
-)
-from warrener.scheduling.wait_state import ExaminedInputs
-from warrener.workflows.planning.plan import TaskPlan
-from warrener.workflows.planning.unresolved_spec import TaskResults, may_read_tasks
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.dry_run.conditions import Startable
 from warrener_services.gateway.dry_run.context import DryRunContext
 from warrener_services.gateway.dry_run.outcomes import Outcomes
@@ -63,7 +63,7 @@ from warrener_services.gateway.dry_run.predictions import (
     predict_hit,
 )
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
-from warrener_services.gateway.site_files import NoWorkerError
+from warrener_services.gateway.storage.site_files import NoWorkerError
 
 _MAX_LOOKUPS_PER_READ = 200
 

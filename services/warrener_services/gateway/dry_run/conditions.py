@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.task_states import TaskState
+from warrener.model.task_states import TaskState
 from warrener.scheduling.joins import (
     ON_EACH,
     DependencyVerdict,
@@ -18,13 +18,13 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
-from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import build_items, finish
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.unresolved_spec import TaskResults, evaluate_switch, evaluate_when
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
+from warrener_services.control_plane.runs.gathered_inputs import select_inputs
 from warrener_services.gateway.dry_run.context import DryRunContext, yield_to_requests
 from warrener_services.gateway.dry_run.map_items import predict_unlisted
 from warrener_services.gateway.dry_run.outcomes import Outcomes

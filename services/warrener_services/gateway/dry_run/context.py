@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from warrener.db.rows.runs import RunRow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.storage.site_files import SiteFileClient
 
 _ITEMS_PER_TURN = 10
 

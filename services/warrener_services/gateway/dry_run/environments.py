@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import dump_json
-from warrener.core.package_changes import describe_package_change
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.rows.runs import RunFilter
+from warrener.formats.json_utils import dump_json
+from warrener.model.ids import TaskRef
+from warrener.model.package_changes import describe_package_change
+from warrener.model.task_states import TaskState
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.plan import TaskPlan
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import RunFilter
 
 _TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
 """The part of a generated target name that changes with the batch options, which do not affect environments."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole
+from warrener.formats.json_utils import Json
 from warrener.messages.files import MAX_COPIED_BYTES, InputQuery, Layer
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener_services.gateway.dry_run.context import DryRunContext
 from warrener_services.gateway.dry_run.predictions import Prediction
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
-from warrener_services.gateway.site_files import NoWorkerError
+from warrener_services.gateway.storage.site_files import NoWorkerError
 
 
 class _Job(NamedTuple):

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.workflows.planning.item_builder import build_items, finish
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
@@ -28,7 +28,7 @@ from warrener_services.gateway.dry_run.paths import list_written_paths
 from warrener_services.gateway.dry_run.predictions import ANY_FILE, NO_WORKER_REASON, Prediction, predict_failure
 from warrener_services.gateway.dry_run.rendering import mentions_task
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
-from warrener_services.gateway.site_files import NoWorkerError
+from warrener_services.gateway.storage.site_files import NoWorkerError
 
 
 def predict_unlisted(task: TaskPlan, name: str, reason: str) -> Prediction:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskState
+from warrener.formats.json_utils import Json
 from warrener.messages.files import parse_task_files
+from warrener.model.task_states import TaskState
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems
 from warrener.workflows.planning.map_items import ItemLink, list_links
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.required_results import is_writer
 from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener_services.control_plane.runs.required_results import is_writer
 from warrener_services.gateway.dry_run.predictions import Prediction, TaskOutcome
 
 

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 
 from pydantic import ValidationError
 
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import has_scheme
 from warrener.files.manifest import matches_glob
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import has_scheme
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from warrener.api.runs import DryRunAction
-from warrener.core.task_states import TaskState
-from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.messages.files import Layer
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.map_items import MapItem
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 
 ANY_FILE = "*"
 """Stands for the paths of a task that may read or write anything."""

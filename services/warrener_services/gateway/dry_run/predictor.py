@@ -9,18 +9,18 @@ from typing import Any
 from warrener.api.runs import DryRunTaskView, DryRunView, PublishingForecastView
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskRole, TaskState
-from warrener.db.rows.runs import RunRow
 from warrener.messages.files import MAX_QUERIES
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskRole, TaskState
 from warrener.sdk.encoding import parse_output
-from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.required_results import describe_missing_result
 from warrener.workflows.planning.unresolved_spec import build_item_spec
 from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.templates.filters import TemplateError
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.runs.layers import DependencyGraph
+from warrener_services.control_plane.runs.required_results import describe_missing_result
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run.cache_lookups import CachePredictor
 from warrener_services.gateway.dry_run.conditions import Startable, check_join, check_start, check_when, predict_switch
@@ -36,7 +36,7 @@ from warrener_services.gateway.dry_run.recreation import list_producers, predict
 from warrener_services.gateway.dry_run.rendering import get_spec, render_known_parts, render_task
 from warrener_services.gateway.dry_run.touch import TouchedJob, check_touched
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.storage.site_files import SiteFileClient
 
 
 async def predict_run(

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from warrener.api.runs import PublishingForecastView
 from warrener.core.errors import TaskFailedError
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import MAX_PLANNED_PATHS
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.gateway.dry_run.context import DryRunContext
@@ -16,7 +16,7 @@ from warrener_services.gateway.dry_run.outcomes import Outcomes
 from warrener_services.gateway.dry_run.predictions import ANY_FILE, Prediction
 from warrener_services.gateway.dry_run.rendering import get_spec, render_task
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
-from warrener_services.gateway.site_files import NoWorkerError
+from warrener_services.gateway.storage.site_files import NoWorkerError
 
 
 async def forecast_publishing(

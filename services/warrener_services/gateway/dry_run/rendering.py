@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from warrener.cache.cache_keys import render_cached_spec
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, render_spec
+from warrener_services.control_plane.cache.cache_keys import render_cached_spec
 from warrener_services.gateway.dry_run.predictions import Prediction
 
 

@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from warrener.cache.cache_keys import compute_task_id
-from warrener.cache.resolve import build_touch_request
-from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
+from warrener.formats.json_utils import Json
 from warrener.messages.files import InputQuery
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.cache.cache_keys import compute_task_id
+from warrener_services.control_plane.cache.resolve import build_touch_request
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.dry_run.context import DryRunContext
 from warrener_services.gateway.dry_run.predictions import Prediction
-from warrener_services.gateway.site_files import NoWorkerError
+from warrener_services.gateway.storage.site_files import NoWorkerError
 
 
 class TouchedJob(NamedTuple):

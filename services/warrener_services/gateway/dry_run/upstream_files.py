@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from warrener.messages.files import MAX_PLANNED_PATHS, Layer
-from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.item_paths import OutputIndex
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.sources import may_create_any_file
+from warrener_services.control_plane.runs.layers import DependencyGraph
 from warrener_services.gateway.dry_run.context import DryRunContext
 from warrener_services.gateway.dry_run.outcomes import Outcomes
 from warrener_services.gateway.dry_run.paths import may_overlap

@@ -13,21 +13,21 @@ from warrener.api.datasets_and_events import (
     EventDeliveryView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.event_outcomes import EventDeliveryOutcome
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, sanitize_for_storage
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import format_problems
-from warrener.db.base import Transaction
-from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import EventConsumerRow
-from warrener.db.rows.schedules import build_schedule_name
-from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
-from warrener.events.topics import format_topic, get_display_name
-from warrener.events.workflow_links import link_source
+from warrener.formats.field_types import MAX_RESPONSE_ITEMS, sanitize_for_storage
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_problems
+from warrener.model.event_outcomes import EventDeliveryOutcome
 from warrener.workflows.spec.params import parse_workflow_params
 from warrener.workflows.spec.schedule import validate_templated_params
 from warrener.workflows.spec.triggers import MAX_SOURCES
-from warrener_services.gateway.deployments import load_deployed_definition
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.queries.events import EventQueries
+from warrener_services.control_plane.db.rows.events import EventConsumerRow
+from warrener_services.control_plane.db.rows.schedules import build_schedule_name
+from warrener_services.control_plane.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
+from warrener_services.control_plane.events.topics import format_topic, get_display_name
+from warrener_services.control_plane.events.workflow_links import link_source
+from warrener_services.gateway.workflows.deployments import load_deployed_definition
 
 _MAX_DEAD_LETTERS = 10_000
 _PREVIEW_CHARS = 300

@@ -10,25 +10,25 @@ from functools import partial
 
 from warrener.api.datasets_and_events import TaskCallbackRequest, TaskCallbackResponse
 from warrener.core.errors import InvalidRequestError, NotFoundError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType
-from warrener.db.base import Transaction
-from warrener.db.rows.events import TaskWaitRow
-from warrener.db.rows.logs_and_messages import StaleReportRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.journal import EventJournal
-from warrener.events.topics import (
+from warrener.external.base import validate_output
+from warrener.formats.json_utils import Json, dump_json
+from warrener.messages.signing import is_same_token
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import FINAL_TASK_STATES, DeferredWaitType
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.events import TaskWaitRow
+from warrener_services.control_plane.db.rows.logs_and_messages import StaleReportRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.events.topics import (
     compute_short_digest,
     format_deferred_topic,
     format_wait_name,
 )
-from warrener.events.wait_conditions import (
+from warrener_services.control_plane.events.wait_conditions import (
     CallbackCondition,
     load_only_condition,
 )
-from warrener.external.base import validate_output
-from warrener.messages.signing import is_same_token
 from warrener_services.gateway.context import GatewayContext
 
 DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")

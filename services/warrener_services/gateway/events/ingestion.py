@@ -25,12 +25,12 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
-from warrener.events.journal import EventJournal
-from warrener.events.topics import compute_short_digest, format_topic, get_display_name
+from warrener.formats.json_utils import Json
+from warrener.model.ids import RunId
 from warrener.runtime.messaging import consume_forever
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.events.topics import compute_short_digest, format_topic, get_display_name
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.consumers import get_consumer
 from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADERS, load_webhook_verifier

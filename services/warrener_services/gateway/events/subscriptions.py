@@ -17,11 +17,11 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
-from warrener.core.json_utils import Json, dump_json
-from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import EventSubscriptionRow
-from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
-from warrener.events.topics import get_display_name
+from warrener.formats.json_utils import Json, dump_json
+from warrener_services.control_plane.db.queries.events import EventQueries
+from warrener_services.control_plane.db.rows.events import EventSubscriptionRow
+from warrener_services.control_plane.events.journal import MAX_SUBSCRIPTIONS, EventJournal
+from warrener_services.control_plane.events.topics import get_display_name
 from warrener_services.gateway.context import GatewayContext
 
 _POLL_INTERVAL_S = 0.25

@@ -12,16 +12,18 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition, get_active_state
-from warrener.db.base import Transaction
-from warrener.db.rows.events import TaskWaitRow
-from warrener.db.rows.map_tasks import MapItemCounts, MapTaskRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, is_active
-from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
-from warrener.events.wait_conditions import (
+from warrener.model.ids import TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition, get_active_state
+from warrener.scheduling.joins import JoinMode
+from warrener.workflows.planning.map_items import list_links
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.events import TaskWaitRow
+from warrener_services.control_plane.db.rows.map_tasks import MapItemCounts, MapTaskRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import EndedAttemptRow, TaskRow, is_active
+from warrener_services.control_plane.events.topics import EVENT_WAIT_TYPES, format_wait_name
+from warrener_services.control_plane.events.wait_conditions import (
     BaseWaitCondition,
     DatasetCondition,
     EventCondition,
@@ -29,10 +31,8 @@ from warrener.events.wait_conditions import (
     SensorCondition,
     load_conditions,
 )
-from warrener.scheduling.joins import JoinMode
-from warrener.scheduling.run_throttle import RunThrottle
-from warrener.workflows.planning.map_items import list_links
-from warrener_services.control_plane.task_specs import get_approval_fields
+from warrener_services.control_plane.rules.run_throttle import RunThrottle
+from warrener_services.control_plane.runs.task_specs import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
     Explanation,
     format_duration,

@@ -8,15 +8,15 @@ from functools import cache, cached_property
 
 from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.db.base import Transaction
-from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.shards import ShardLeaseRow
-from warrener.db.rows.suspensions import ActiveSuspensions
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.scheduling_policy import SchedulingPolicy
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
+from warrener_services.control_plane.db.rows.suspensions import ActiveSuspensions
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.gateway.explanation_formatting import Explanation
 from warrener_services.gateway.queries.limits import list_fair_share_views, list_limit_views
 from warrener_services.gateway.queries.workers import build_worker_views, has_live_leader

@@ -7,9 +7,9 @@ from collections import Counter, defaultdict
 from warrener.api.admin import WorkerView, count_used_slots
 from warrener.api.overview import QueueView
 from warrener.api.tasks import WaitReasonView
-from warrener.core.task_queues import get_queue_target
-from warrener.db.rows.monitoring import ReadyTaskCount
+from warrener.model.task_queues import get_queue_target
 from warrener.scheduling.ordering import NEVER
+from warrener_services.control_plane.db.rows.monitoring import ReadyTaskCount
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.tasks import explain_tasks
 

@@ -14,23 +14,23 @@ from datetime import datetime, timedelta
 
 from warrener.api.admin import WorkerView
 from warrener.api.tasks import ReferenceView
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.pools import DEFAULT_POOL
-from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
-from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
-from warrener.core.task_states import BUILD_ROLES, TaskState, WaitReason
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.scheduling_keys import compute_scheduling_key_digest
+from warrener.formats.sizes import format_binary_size
 from warrener.messages.control import PeerWorkerReservationNotice, QueueWait
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.pools import DEFAULT_POOL
+from warrener.model.resources import MIB
+from warrener.model.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
+from warrener.model.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
+from warrener.model.task_states import BUILD_ROLES, TaskState, WaitReason
 from warrener.scheduling.drivers import DRIVER_MEMORY_SHARE
 from warrener.scheduling.limits import is_own_rate_limit
 from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.external_jobs import LAUNCH_FUNCTION
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.scheduling_keys import compute_scheduling_key_digest
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,

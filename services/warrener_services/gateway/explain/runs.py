@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 from warrener.api.runs import RunPage
 from warrener.api.tasks import PilotView, ReferenceView, RunExplanationView, WaitReasonView
-from warrener.core.ids import RunId, TaskRef, get_creation_key
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FILE_REQUEST_ROLES, HIDDEN_ROLES, DeferredWaitType, TaskState
-from warrener.db.base import Transaction
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
+from warrener.model.ids import RunId, TaskRef, get_creation_key
+from warrener.model.run_states import RunState
+from warrener.model.task_states import FILE_REQUEST_ROLES, HIDDEN_ROLES, DeferredWaitType, TaskState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.ready_tasks import explain_ready
 from warrener_services.gateway.explain.tasks import (

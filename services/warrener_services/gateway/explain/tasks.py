@@ -14,9 +14,11 @@ from itertools import islice
 from warrener.api.admin import WorkerView
 from warrener.api.tasks import ReferenceView, TaskExplanationView, TaskPage, TaskView
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.run_states import RunState
-from warrener.core.task_states import (
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.messages.usage_and_progress import ProgressSnapshot
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import RunState
+from warrener.model.task_states import (
     FILE_REQUEST_ROLES,
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
@@ -24,14 +26,12 @@ from warrener.core.task_states import (
     TaskRole,
     TaskState,
 )
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import SCHEDULE_ORIGIN
-from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
-from warrener.events.wait_conditions import DatasetCondition, RunWindowCondition, load_conditions
-from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
-from warrener.workflows.planning.run_admission import format_concurrency_full
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import SCHEDULE_ORIGIN
+from warrener_services.control_plane.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
+from warrener_services.control_plane.events.wait_conditions import DatasetCondition, RunWindowCondition, load_conditions
+from warrener_services.control_plane.runs.run_admission import format_concurrency_full
 from warrener_services.gateway.explain.blocked_tasks import (
     RunExplanationContext,
     explain_deferred,

@@ -21,15 +21,15 @@ from warrener.api.alerts import (
 from warrener.api.base import MAX_PAGE_SIZE, NamePageQuery
 from warrener.api.tasks import ReferenceView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
-from warrener.core.field_types import validate_email_address
-from warrener.core.ids import is_run_id, new_token
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
-from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gateway.email_addresses import store_email_address
+from warrener.formats.field_types import validate_email_address
+from warrener.formats.validation_messages import format_name
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import is_run_id, new_token
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener_services.gateway.kinds.base import KindRequest, handles
+from warrener_services.gateway.oidc.email_addresses import store_email_address
 from warrener_services.gateway.queries.alerts import get_alert_row
 from warrener_services.gateway.queries.runs import build_views
 

@@ -18,14 +18,13 @@ from warrener.api.admin import ApplyRequest, ApplyResponse, ObjectChange
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.kinds import ObjectKind, list_kinds
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     ValidationProblem,
     find_non_json,
     format_problems,
 )
-from warrener.events.journal import EventJournal
-from warrener_services.gateway.audit import add_audit_objects, add_audit_project
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import (
     HANDLERS,
@@ -33,6 +32,7 @@ from warrener_services.gateway.kinds.base import (
     PreparedSection,
 )
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, current_access, format_kind_route
+from warrener_services.gateway.state.audit import add_audit_objects, add_audit_project
 
 
 class _DryRunRollbackError(Exception):

@@ -12,14 +12,14 @@ from pydantic import BaseModel, ValidationError
 from warrener.api.admin import ObjectChange
 from warrener.api.kinds import Verb
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     ValidationProblem,
     convert_validation_error,
     format_problems,
 )
-from warrener.db.base import Transaction
-from warrener.events.journal import EventJournal
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.config_diff import diff_configs
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext

@@ -8,9 +8,9 @@ from warrener.api.admin import PauseRequest
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import CircuitBreakerView
 from warrener.core.errors import InvalidRequestError, NotFoundError
-from warrener.core.validation_messages import format_name
-from warrener.events import target_circuits
-from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
+from warrener.formats.validation_messages import format_name
+from warrener_services.control_plane.events import target_circuits
+from warrener_services.control_plane.rules.circuits import CIRCUIT_NAME_PATTERN
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,

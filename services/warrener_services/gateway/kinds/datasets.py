@@ -8,8 +8,8 @@ from warrener.api.datasets_and_events import (
     DatasetQuery,
     DatasetView,
 )
-from warrener.db.base import Transaction
-from warrener.events.topics import split_data_path
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.topics import split_data_path
 from warrener_services.gateway.kinds.base import KindRequest, handles
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,

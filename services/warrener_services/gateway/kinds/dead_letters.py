@@ -15,13 +15,13 @@ from warrener.api.datasets_and_events import AffectedCountResponse
 from warrener.broker.base import Message
 from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE, UPSTREAM_EXCHANGE_PREFIX
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.ids import new_token
-from warrener.core.pools import qualify_name, split_name
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.formats.validation_messages import format_name
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import new_token
+from warrener.model.pools import qualify_name, split_name
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import (
     KindRequest,

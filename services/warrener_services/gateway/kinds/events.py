@@ -27,13 +27,13 @@ from warrener.core.errors import (
     InvalidWorkflowError,
     UnavailableError,
 )
-from warrener.core.ids import is_valid_name
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import ValidationProblem, format_problems
-from warrener.db.base import Transaction
-from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
-from warrener.events.topics import format_topic, get_display_name
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import ValidationProblem, format_problems
+from warrener.model.ids import is_valid_name
 from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.journal import MAX_SUBSCRIPTIONS, EventJournal
+from warrener_services.control_plane.events.topics import format_topic, get_display_name
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, subscriptions
 from warrener_services.gateway.events.webhook_signatures import load_webhook_verifier

@@ -16,13 +16,9 @@ from warrener.api.admin import (
 )
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, NotFoundError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import format_name, format_path, suggest_name
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertFilter
-from warrener.db.rows.limits import LimitRow
-from warrener.events.journal import EventJournal
-from warrener.scheduling.alerts import AlertKind
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_name, format_path, suggest_name
+from warrener.model.alerts import AlertKind
 from warrener.scheduling.limits import (
     LIMIT_FAMILY_PATTERN,
     LIMIT_NAME_PATTERN,
@@ -32,6 +28,10 @@ from warrener.scheduling.limits import (
     parse_rate,
 )
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertFilter
+from warrener_services.control_plane.db.rows.limits import LimitRow
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,

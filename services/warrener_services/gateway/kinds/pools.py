@@ -11,10 +11,10 @@ from warrener.api.pools import (
     WorkerPoolView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
-from warrener.db.rows.pools import PoolRow
-from warrener.db.rows.workers import WorkerRow
+from warrener.formats.validation_messages import format_name
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.pools import PoolRow
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import KindRequest, handles, wait_for_schedulers
 

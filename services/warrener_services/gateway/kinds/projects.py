@@ -16,18 +16,17 @@ from warrener.api.installation import ServerDefinition
 from warrener.api.pools import PoolDefinition
 from warrener.api.users import ProjectDefinition, ProjectSections, UserDefinition
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import Json
-from warrener.core.pools import DEFAULT_POOL
-from warrener.core.users import MemberKind
-from warrener.core.validation_messages import ValidationProblem, format_problems
-from warrener.db.base import Transaction
-from warrener.db.rows.pools import PoolRow
-from warrener.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
-from warrener.events.journal import EventJournal
+from warrener.formats.field_types import MAX_INT32
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import ValidationProblem, format_problems
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.pools import DEFAULT_POOL
+from warrener.model.users import MemberKind
 from warrener.workflows.spec.base import validate_model
-from warrener_services.gateway.audit import add_audit_objects, add_audit_project
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.pools import PoolRow
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,
@@ -37,6 +36,7 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.middleware.users import confirm_caller
 from warrener_services.gateway.permissions import current_access
+from warrener_services.gateway.state.audit import add_audit_objects, add_audit_project
 
 
 @handles("apply", "user", "project", "pool")

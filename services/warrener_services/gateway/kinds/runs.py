@@ -16,20 +16,20 @@ from warrener.api.schedules import (
     ScheduleView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
-from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener.formats.validation_messages import format_name
 from warrener.workflows.spec.schedule import get_schedule_label
-from warrener_services.gateway import deployments
-from warrener_services.gateway.changed_inputs import describe_changed_inputs
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.deployments import build_schedule_view
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
 )
 from warrener_services.gateway.queries.runs import build_views, find_latest_run
-from warrener_services.gateway.run_commands import check_run_state, submit_run_command
+from warrener_services.gateway.runs.changed_inputs import describe_changed_inputs
+from warrener_services.gateway.runs.run_commands import check_run_state, submit_run_command
+from warrener_services.gateway.workflows import deployments
+from warrener_services.gateway.workflows.deployments import build_schedule_view
 
 
 @handles("pause", "run")

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 
 from warrener.api.admin import ObjectChange, SecretDefinition, SecretView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.json_utils import Json
-from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE
-from warrener.core.validation_messages import format_name
-from warrener.db.rows.configuration import SecretRow
-from warrener.events.journal import EventJournal
+from warrener.formats.json_utils import Json
+from warrener.formats.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE
+from warrener.formats.validation_messages import format_name
 from warrener.messages.dispatches import MAX_SECRETS_BYTES
 from warrener.messages.encryption import seal
+from warrener_services.control_plane.db.rows.configuration import SecretRow
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import KindRequest, PreparedSection, handles, parse_definitions
 
 

@@ -11,15 +11,15 @@ from warrener.api.admin import ConfigValueView, ObjectChange, SettingDefinition
 from warrener.config.dynamic import DYNAMIC_SETTINGS, get_retentions
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import NotFoundError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import (
     format_error_detail,
     format_name,
     suggest_name,
 )
-from warrener.db.base import Transaction
-from warrener.db.rows.configuration import get_setting_values
-from warrener.events.journal import EventJournal
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.configuration import get_setting_values
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,

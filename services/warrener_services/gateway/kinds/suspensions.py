@@ -7,13 +7,18 @@ from typing import cast, get_args
 from warrener.api.admin import PauseRequest, SuspensionRequest, SuspensionView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
-from warrener.core.ids import is_valid_name
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.validation_messages import format_name, suggest_name
-from warrener.db.base import Transaction
-from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
+from warrener.formats.validation_messages import format_name, suggest_name
+from warrener.model.ids import is_valid_name
+from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.model.task_queues import LOCAL_TARGET
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.suspensions import (
+    WORKER_SCOPES,
+    SuspensionRow,
+    SuspensionScope,
+    list_worker_suspension_keys,
+)
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import (
     KindRequest,

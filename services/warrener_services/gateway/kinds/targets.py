@@ -13,10 +13,10 @@ from warrener.api.admin import (
 )
 from warrener.api.kinds import KINDS
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import format_name, suggest_name
-from warrener.events.journal import EventJournal
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.workflows import targets_config
+from warrener_services.control_plane.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,

@@ -17,13 +17,13 @@ from warrener.api.users import (
     UpdateUserRequest,
     UserView,
 )
-from warrener.core.durations import parse_duration
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
-from warrener.core.users import MAX_TOKENS_PER_USER, Role
-from warrener.db.base import Transaction
-from warrener.db.rows.audit import AuditEventFilter
-from warrener.db.rows.users import ApiTokenRow, UserRow
-from warrener.db.user_changes import change_user
+from warrener.formats.durations import parse_duration
+from warrener.model.users import MAX_TOKENS_PER_USER, Role
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.audit import AuditEventFilter
+from warrener_services.control_plane.db.rows.users import ApiTokenRow, UserRow
+from warrener_services.control_plane.db.user_changes import change_user
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.kinds.base import KindRequest, handles
 from warrener_services.gateway.middleware.users import CACHE_LIFETIME, confirm_caller

@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from warrener.core.json_utils import Json, dump_json
-from warrener.db.queries.configuration import ConfigFileQueries
-from warrener.db.rows.configuration import ConfigFileRow
+from warrener.formats.json_utils import Json, dump_json
+from warrener_services.control_plane.db.queries.configuration import ConfigFileQueries
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow
 from warrener_services.gateway.kinds.base import (
     KindRequest,
 )

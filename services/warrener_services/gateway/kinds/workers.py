@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from warrener.api.admin import GossipMemberView, ScalingGroupView, WorkerQuery, WorkerView
 from warrener.api.overview import QueueView
 from warrener.core.errors import NotFoundError
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
+from warrener.formats.validation_messages import format_name
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.queues import list_queue_views
 from warrener_services.gateway.kinds.base import KindRequest, handles

@@ -12,12 +12,11 @@ from collections.abc import Awaitable, Iterator
 from http import HTTPStatus
 
 from warrener.api.links import API_PREFIX
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.json_utils import dump_json_unicode
-from warrener.core.redaction import REDACTED, redact_for_sharing
-from warrener.db.rows.audit import AuditEventRow
-from warrener_services.gateway.audit import AuditedRequest, AuditWriter, audited_request
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.field_types import sanitize_for_storage
+from warrener.formats.json_utils import dump_json_unicode
+from warrener.formats.redaction import REDACTED, redact_for_sharing
+from warrener_services.control_plane.db.rows.audit import AuditEventRow
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import LOGIN_PATH, get_route_path
@@ -30,6 +29,7 @@ from warrener_services.gateway.middleware.request_guard import (
     Send,
     is_submission,
 )
+from warrener_services.gateway.state.audit import AuditedRequest, AuditWriter, audited_request
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _UNRECORDED_PATH = re.compile(

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.users import is_api_token
+from warrener.model.users import is_api_token
 
 MIN_TOKEN_LENGTH = 32
 TOKEN_HINT = "generate one with: openssl rand -hex 32"  # noqa: S105

@@ -26,8 +26,8 @@ from urllib.parse import quote
 from warrener.api.base import attribute_requests_to
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, InvalidRequestError, OverloadedError, UnavailableError
-from warrener.core.ids import is_project_name
-from warrener.core.users import PROJECT_HEADER, USER_HEADER, is_api_token
+from warrener.model.ids import is_project_name
+from warrener.model.users import PROJECT_HEADER, USER_HEADER, is_api_token
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.auth import (

@@ -7,7 +7,6 @@ from collections.abc import Awaitable
 
 from warrener.api.links import API_PREFIX
 from warrener.runtime.metrics import OTHER_LABEL
-from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.browsers import get_route_path
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
@@ -17,6 +16,7 @@ from warrener_services.gateway.middleware.request_guard import (
     Send,
     is_fast_path_request,
 )
+from warrener_services.gateway.state.metrics import GatewayMetrics
 
 
 class RequestMetricsMiddleware:

@@ -30,13 +30,13 @@ from datetime import datetime, timedelta
 from cachetools import LRUCache
 
 from warrener.core.errors import UnavailableError
-from warrener.db.base import Transaction
-from warrener.db.rows.sessions import LoginCodeRow, SessionRow
-from warrener_services.gateway.audit import set_audit_user
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 from warrener_services.gateway.middleware.users import MAX_UNKNOWN_LOOKUPS, is_fresh, load_caller
+from warrener_services.gateway.state.audit import set_audit_user
 
 LOGIN_CODE_LIFETIME = timedelta(hours=24)
 """How long an unused code is valid. A user may start a run in the evening, and open its link the next morning."""

@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 from cachetools import LRUCache
 
 from warrener.core.errors import ForbiddenError, UnavailableError
-from warrener.core.users import BUILT_IN_USER, Role, hash_token
-from warrener.db.base import Transaction
+from warrener.model.users import BUILT_IN_USER, Role, hash_token
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter

@@ -21,15 +21,15 @@ from warrener.api.login import LoginTokenView, compute_login_challenge
 from warrener.config.settings import GatewaySettings
 from warrener.config.transport_security import check_url
 from warrener.core.errors import ForbiddenError, InvalidSettingsError
-from warrener.core.users import MAX_TOKENS_PER_USER, hash_token, is_user_name
-from warrener.db.base import Transaction
-from warrener.db.rows.sessions import LoginCodeRow
-from warrener.db.rows.users import UserRow
+from warrener.model.users import MAX_TOKENS_PER_USER, hash_token, is_user_name
 from warrener.plugins import require_extra
-from warrener_services.gateway.audit import set_audit_user
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.sessions import LoginCodeRow
+from warrener_services.control_plane.db.rows.users import UserRow
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.email_addresses import store_email_address
+from warrener_services.gateway.oidc.email_addresses import store_email_address
 from warrener_services.gateway.oidc.models import LOGIN_TIMEOUT, Identity, LoginRejectedError, PendingLogin
+from warrener_services.gateway.state.audit import set_audit_user
 
 log = structlog.get_logger(__name__)
 

@@ -28,7 +28,7 @@ from warrener.config.http_clients import create_http_client
 from warrener.config.settings import GatewaySettings
 from warrener.config.transport_security import TransportSecurity, create_https_context, get_transport_security
 from warrener.core.errors import describe_error
-from warrener.core.field_types import validate_email_address
+from warrener.formats.field_types import validate_email_address
 from warrener_services.gateway.oidc.models import (
     CALLBACK_PATH,
     Identity,

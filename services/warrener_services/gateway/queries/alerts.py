@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from warrener.core.errors import InvalidRequestError, NotFoundError
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertRow
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertRow
 
 
 def get_alert_row(tx: Transaction, alert_id: str) -> AlertRow:

@@ -17,15 +17,15 @@ from warrener.api.datasets_and_events import (
     WaitingTaskView,
 )
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.validation_messages import suggest_name
-from warrener.db.base import Transaction
-from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import ANY_KEY, DatasetRow, DatasetVersionRow
-from warrener.events.datasets import get_version_path
-from warrener.events.topics import format_topic, get_display_name, split_data_path
-from warrener.scheduling.dataset_partitions import matches_partition
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import suggest_name
+from warrener.model.dataset_partitions import matches_partition
+from warrener.model.ids import TaskRef
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.queries.events import EventQueries
+from warrener_services.control_plane.db.rows.events import ANY_KEY, DatasetRow, DatasetVersionRow
+from warrener_services.control_plane.events.datasets import get_version_path
+from warrener_services.control_plane.events.topics import format_topic, get_display_name, split_data_path
 
 MAX_LINEAGE_VERSIONS = 500
 MAX_LINEAGE_LINKS = 5_000

@@ -7,12 +7,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.api.admin import FairShareView, LimitDetailView, LimitTaskView, LimitView
-from warrener.core.ids import TaskRef
-from warrener.db.base import Transaction
-from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
+from warrener.model.ids import TaskRef
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum
 from warrener.scheduling.ordering import compute_decay, get_share_weight
 from warrener.workflows.scheduling_policy import SchedulingPolicy
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.limits import TaskUsingLimit, compute_limit_usage
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""

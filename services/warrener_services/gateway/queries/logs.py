@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from itertools import islice
 
 from warrener.api.tasks import LogChunkView, LogPage
-from warrener.core.ids import TaskRef
-from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
+from warrener.model.ids import TaskRef
+from warrener.model.task_states import FINAL_TASK_STATES
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.gateway.queries.runs import LogSource, find_log_source
 
 STREAMS = ("stdout", "stderr")

@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 
 from warrener.api.tasks import DurationStatsView, StatsView, TaskStatsView, TimedTaskList, TimedTaskView
-from warrener.core.field_types import MAX_RESPONSE_ITEMS
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.rows.monitoring import FinishedTaskTimes, TimedTask
+from warrener.formats.field_types import MAX_RESPONSE_ITEMS
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.monitoring import FinishedTaskTimes, TimedTask
 from warrener_services.gateway.queries.runs import build_views
 
 

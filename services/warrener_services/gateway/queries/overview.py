@@ -17,11 +17,11 @@ from warrener.api.overview import (
     ServiceHealthView,
 )
 from warrener.api.runs import RunView
-from warrener.core.run_states import RunState
-from warrener.db.base import Transaction
-from warrener.db.rows.monitoring import FailedAttempt, summarize_error
-from warrener.db.rows.runs import RunFilter
-from warrener.scheduling.alerts import get_alert_kind_info
+from warrener.model.alerts import get_alert_kind_info
+from warrener.model.run_states import RunState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.monitoring import FailedAttempt, summarize_error
+from warrener_services.control_plane.db.rows.runs import RunFilter
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_listed_run_views, build_views

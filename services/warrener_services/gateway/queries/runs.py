@@ -38,27 +38,27 @@ from warrener.api.tasks import (
     TaskView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_id
-from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState
-from warrener.core.validation_messages import format_name, suggest_name
-from warrener.db.base import Transaction
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import TICKET_FIELD, RunAuditEntry
-from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.tasks import (
+from warrener.formats.json_utils import Json
+from warrener.formats.validation_messages import format_name, suggest_name
+from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
+from warrener.model.alerts import summarize_params
+from warrener.model.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_id
+from warrener.model.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState
+from warrener.workflows.spec.params import parse_params
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.monitoring import RunEndPosition
+from warrener_services.control_plane.db.rows.run_commands import TICKET_FIELD, RunAuditEntry
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow
+from warrener_services.control_plane.db.rows.tasks import (
     AttemptUsageRow,
     EndedAttemptRow,
     TaskRow,
     find_attempt,
 )
-from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
-from warrener.scheduling.alerts import summarize_params
-from warrener.workflows.spec.params import parse_params
-from warrener_services.control_plane.task_specs import get_approval_fields
+from warrener_services.control_plane.runs.task_specs import get_approval_fields
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 

@@ -12,25 +12,25 @@ from warrener.api.run_files import JsonTextPage, TaskInputsView
 from warrener.api.tasks import TaskDependenciesView, TaskPage, TaskResultView, TaskSortOrder, TaskView
 from warrener.core.cpu_limit import CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_states import TaskRole, TaskState, TaskTransition
-from warrener.db.base import Transaction
-from warrener.db.rows.tasks import (
+from warrener.files.manifest import NO_TASK
+from warrener.formats.json_utils import Json
+from warrener.messages.files import Layer
+from warrener.messages.usage_and_progress import parse_usage
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskRole, TaskState, TaskTransition
+from warrener.workflows.planning.unresolved_spec import apply_memory_growth, replace_memory, resolve_spec
+from warrener.workflows.spec.directory import to_wildcards
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.tasks import (
     TaskFilter,
     TaskRow,
     find_attempt,
     list_failed_tries,
 )
-from warrener.files.manifest import NO_TASK
-from warrener.messages.files import Layer
-from warrener.messages.usage_and_progress import parse_usage
-from warrener.workflows.layers import list_run_layers
-from warrener.workflows.planning.task_results import format_output_page, load_task_results
-from warrener.workflows.planning.unresolved_spec import apply_memory_growth, replace_memory, resolve_spec
-from warrener.workflows.spec.directory import to_wildcards
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.runs.layers import list_run_layers
+from warrener_services.control_plane.runs.task_results import format_output_page, load_task_results
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.gateway.queries.logs import get_log_sizes
 from warrener_services.gateway.queries.runs import (
     build_map_views,

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from warrener.api.admin import LimitView
-from warrener.core.users import Role
-from warrener.db.base import Transaction
-from warrener.db.rows.suspensions import SuspensionRow, list_worker_suspension_keys
+from warrener.model.users import Role
 from warrener.scheduling.limits import QUOTA_PREFIX
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow, list_worker_suspension_keys
 from warrener_services.gateway.permissions import current_access
 
 

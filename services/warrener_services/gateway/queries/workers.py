@@ -9,17 +9,21 @@ from functools import partial
 
 from warrener.api.admin import SuspensionView, WorkerTaskView, WorkerView
 from warrener.core.caches import LatestResultCache
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_queues import TaskQueue
-from warrener.db.base import Transaction
-from warrener.db.rows.shards import ShardLeaseRow
-from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow, list_worker_suspension_keys
-from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
-from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_queues import TaskQueue
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
-from warrener.workflows.worker_matching import get_worker_attributes
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
+from warrener_services.control_plane.db.rows.suspensions import (
+    ActiveSuspensions,
+    SuspensionRow,
+    list_worker_suspension_keys,
+)
+from warrener_services.control_plane.db.rows.workers import MAX_CACHED_WORKERS, WORKER_TABLE_SHARD, WorkerRow
+from warrener_services.control_plane.rules.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
+from warrener_services.control_plane.runs.worker_matching import get_worker_attributes
 from warrener_services.gateway.explanation_formatting import format_time
 from warrener_services.gateway.queries.visibility import hide_shared_error, is_visible_name
 

@@ -20,31 +20,31 @@ from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseList, Respons
 from warrener.api.runs import RunProgressView
 from warrener.api.workflows import ParamFile, ParamView
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, NotFoundError
-from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime, validate_email_address
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json, parse_json_object
-from warrener.core.run_states import RunState
-from warrener.core.validation_messages import format_name, format_path
-from warrener.db.base import Transaction
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.formats.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime, validate_email_address
+from warrener.formats.json_utils import Json, parse_json_object
+from warrener.formats.validation_messages import format_name, format_path
 from warrener.messages.base import KeyText, RunIdText
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
 from warrener.workflows.param_values import format_param_text
 from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, is_free_text
 from warrener.workflows.spec.base import APPLICATION_FIELD
 from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
 from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.email_addresses import store_email_address
+from warrener_services.gateway.oidc.email_addresses import store_email_address
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import find_latest_run, format_run_not_found
 from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep, RunIdParam, create_router
 from warrener_services.gateway.routes.uploads import attach_param_files
-from warrener_services.gateway.run_reader import open_run
-from warrener_services.gateway.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
-from warrener_services.gateway.workflows import MAX_WORKFLOWS, parse_param_texts
+from warrener_services.gateway.runs.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
+from warrener_services.gateway.storage.run_reader import open_run
+from warrener_services.gateway.workflows.catalog import MAX_WORKFLOWS, parse_param_texts
 
 router = create_router(tags=["applications"])
 

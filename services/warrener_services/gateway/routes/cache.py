@@ -11,10 +11,10 @@ from warrener.api.datasets_and_events import (
     InvalidateCacheRequest,
     ResultCacheEntryView,
 )
-from warrener.core.field_types import SanitizeForStorage
-from warrener.core.timezones import SECOND
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.events.journal import EventJournal, find_derived_results, invalidate_results
+from warrener.formats.field_types import SanitizeForStorage
+from warrener.formats.timezones import SECOND
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.events.journal import EventJournal, find_derived_results, invalidate_results
 from warrener_services.gateway.queries.datasets import get_version
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 

@@ -6,13 +6,13 @@ from datetime import datetime, timedelta
 
 from warrener.api.run_files import CleanupRequest, CleanupView, OwnerUsageView, UsageReportView
 from warrener.core.errors import InvalidRequestError
-from warrener.core.field_types import UtcDatetime
-from warrener.core.users import Role
-from warrener.workflows.quotas import describe_full_storage
-from warrener_services.gateway import cleanup
+from warrener.formats.field_types import UtcDatetime
+from warrener.model.users import Role
+from warrener_services.control_plane.configuration.quotas import describe_full_storage
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep, RunIdParam, create_router
+from warrener_services.gateway.storage import cleanup
 
 router = create_router(tags=["runs"])
 

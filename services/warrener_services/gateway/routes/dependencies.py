@@ -12,12 +12,11 @@ from fastapi.routing import APIRoute
 from warrener.api.base import AttributedRequest
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidSettingsError, NotFoundError
-from warrener.core.ids import is_valid_name
-from warrener.core.users import Role
-from warrener.core.validation_messages import format_name
-from warrener.db.base import Transaction
+from warrener.formats.validation_messages import format_name
 from warrener.messages.base import ProjectText
-from warrener_services.gateway.audit import add_audit_project
+from warrener.model.ids import is_valid_name
+from warrener.model.users import Role
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
@@ -30,6 +29,7 @@ from warrener_services.gateway.permissions import (
     current_access,
 )
 from warrener_services.gateway.queries.runs import find_run
+from warrener_services.gateway.state.audit import add_audit_project
 
 GATEWAY_SCOPE_KEY = "warrener.gateway"
 """The entry of a request's ASGI scope that holds the gateway which has received it."""

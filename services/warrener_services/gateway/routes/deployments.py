@@ -19,15 +19,19 @@ from warrener.api.schedules import (
     ScheduleView,
     TriggerRunRequest,
 )
-from warrener.core.field_types import SanitizeForStorage, UtcDatetime
-from warrener.core.timezones import MAX_DATETIME
-from warrener.db.rows.schedules import build_schedule_name
+from warrener.formats.field_types import SanitizeForStorage, UtcDatetime
+from warrener.formats.timezones import MAX_DATETIME
 from warrener.workflows.spec.notify import hide_webhook_paths
-from warrener_services.gateway import backfills, deployments
-from warrener_services.gateway.audit import set_audit_workflow
-from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
+from warrener_services.control_plane.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import ActorDep, GatewayDep, ProjectDep, create_router
+from warrener_services.gateway.state.audit import set_audit_workflow
+from warrener_services.gateway.workflows import backfills, deployments
+from warrener_services.gateway.workflows.deployments import (
+    build_occurrence_page,
+    build_schedule_view,
+    load_schedule_details,
+)
 
 router = create_router(tags=["deployments"])
 

@@ -10,20 +10,20 @@ from dataclasses import replace
 from warrener.api.runs import DryRunCall, DryRunRequest, DryRunView
 from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import ConflictError, InvalidRequestError
-from warrener.core.json_utils import dump_json
-from warrener.core.validation_messages import format_path
+from warrener.formats.json_utils import dump_json
+from warrener.formats.validation_messages import format_path
 from warrener.messages.turns import SHARED_FIELDS
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
-from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
-from warrener.workflows.target_plans import apply_targets
+from warrener_services.control_plane.configuration.active_policy import apply_task_classes
+from warrener_services.control_plane.configuration.target_plans import apply_targets
+from warrener_services.control_plane.runs.run_admission import defer_if_slow, get_run_context
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run.predictor import predict_run
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
-from warrener_services.gateway.submission_admission import enforce_policies, validate_submission
+from warrener_services.gateway.runs.submission_admission import enforce_policies, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 router = create_router()

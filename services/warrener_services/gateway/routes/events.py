@@ -20,11 +20,11 @@ from warrener.api.datasets_and_events import (
     TaskCallbackResponse,
 )
 from warrener.api.links import API_PREFIX
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.db.rows.events import DatasetVersionRow
-from warrener.events import datasets as versions
-from warrener.events.journal import EventJournal, publish_event
 from warrener.messages.base import NameText, ProjectText
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener_services.control_plane.db.rows.events import DatasetVersionRow
+from warrener_services.control_plane.events import datasets as versions
+from warrener_services.control_plane.events.journal import EventJournal, publish_event
 from warrener_services.gateway.events import deferred_task_callbacks, ingestion
 from warrener_services.gateway.queries.datasets import (
     build_version_view,

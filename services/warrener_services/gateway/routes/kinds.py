@@ -15,7 +15,7 @@ from pydantic import BaseModel, create_model
 
 from warrener.api.admin import ApplyRequest
 from warrener.api.kinds import KINDS, ObjectKind, Verb, load_model
-from warrener.core.field_types import SanitizeForStorage
+from warrener.formats.field_types import SanitizeForStorage
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.apply import apply_file
 from warrener_services.gateway.kinds.base import (

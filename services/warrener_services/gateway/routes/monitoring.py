@@ -16,11 +16,11 @@ from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.overview import HostFailureList, OverviewView
 from warrener.api.tasks import StatsView, TimedTaskList
 from warrener.core.errors import UnavailableError
-from warrener.core.field_types import SanitizeForStorage, UtcDatetime
-from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskState
+from warrener.formats.field_types import SanitizeForStorage, UtcDatetime
+from warrener.formats.json_utils import Json
 from warrener.messages.base import ProjectText
 from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.model.task_states import TaskState
 from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list

@@ -16,21 +16,19 @@ from warrener.api.runs import (
     ThrottleRunRequest,
 )
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.validation_messages import format_path
-from warrener.db.base import Transaction
-from warrener.db.rows.run_commands import CommandAction
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import Json, dump_json, dump_json_unicode
+from warrener.formats.validation_messages import format_path
+from warrener.model.run_states import FINAL_RUN_STATES
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener.workflows.spec.params import parse_params, resolve_params
-from warrener_services.control_plane.task_specs import get_approval_fields
-from warrener_services.gateway.changed_inputs import describe_changed_inputs
-from warrener_services.gateway.linked_runs import rerun_in_linked_run, skip_in_linked_run, validate_like_run
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.run_commands import CommandAction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_approval_fields
 from warrener_services.gateway.queries.runs import (
     find_latest_run,
     find_run,
@@ -38,8 +36,10 @@ from warrener_services.gateway.queries.runs import (
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.routes.uploads import keep_param_files
-from warrener_services.gateway.run_commands import check_run_state, submit_run_command
-from warrener_services.gateway.submission_admission import (
+from warrener_services.gateway.runs.changed_inputs import describe_changed_inputs
+from warrener_services.gateway.runs.linked_runs import rerun_in_linked_run, skip_in_linked_run, validate_like_run
+from warrener_services.gateway.runs.run_commands import check_run_state, submit_run_command
+from warrener_services.gateway.runs.submission_admission import (
     check_cluster_account,
     enforce_policies,
 )

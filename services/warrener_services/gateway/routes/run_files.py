@@ -13,18 +13,18 @@ from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePageView, TaskInputsView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.field_types import SanitizeForStorage
-from warrener.db.rows.runs import RunRow
+from warrener.formats.field_types import SanitizeForStorage
 from warrener.messages.files import Layer, parse_task_files
 from warrener.messages.run_files import MAX_PATH_LENGTH, ListedFile
-from warrener.workflows.layers import list_run_layers
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.runs.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.current_files import list_current_layers
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_task_inputs
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
-from warrener_services.gateway.run_reader import RunReader, open_run
-from warrener_services.gateway.site_files import SiteFileClient
+from warrener_services.gateway.storage.current_files import list_current_layers
+from warrener_services.gateway.storage.run_reader import RunReader, open_run
+from warrener_services.gateway.storage.site_files import SiteFileClient
 
 router = create_router(prefix="/runs/{run}", tags=["runs"])
 

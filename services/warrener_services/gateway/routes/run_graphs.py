@@ -9,7 +9,7 @@ from pydantic import Field
 
 from warrener.api.base import RequestModel
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
-from warrener.core.field_types import MAX_DURATION_S, SanitizeForStorage
+from warrener.formats.field_types import MAX_DURATION_S, SanitizeForStorage
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 

@@ -34,20 +34,19 @@ from warrener.core.errors import (
     InvalidRequestError,
     OverloadedError,
 )
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
-from warrener.core.ids import RunId, is_run_id
-from warrener.core.json_utils import Json, parse_json_object
-from warrener.core.run_states import RunState
-from warrener.core.validation_messages import describe_value
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
-from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.formats.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
+from warrener.formats.json_utils import Json, parse_json_object
+from warrener.formats.validation_messages import describe_value
 from warrener.messages.base import MAX_TAGS, ProjectText, TagText
+from warrener.model.ids import RunId, is_run_id
+from warrener.model.run_states import RunState
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import fill_defaults, parse_workflow_params
-from warrener_services.gateway.audit import add_audit_project
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.monitoring import RunEndPosition
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
@@ -68,8 +67,9 @@ from warrener_services.gateway.queries.runs import (
     load_outputs,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
-from warrener_services.gateway.run_commands import format_actor
-from warrener_services.gateway.submission_admission import accept_submission
+from warrener_services.gateway.runs.run_commands import format_actor
+from warrener_services.gateway.runs.submission_admission import accept_submission
+from warrener_services.gateway.state.audit import add_audit_project
 
 router = create_router(tags=["runs"])
 
@@ -374,7 +374,7 @@ async def rerun_many(request: BulkRerunRequest, gateway: GatewayDep) -> list[Bul
 
     The result for a run contains either the `linked_run`, or the `problem` that has kept it from being started.
     """
-    from warrener_services.gateway.linked_runs import rerun_in_linked_run
+    from warrener_services.gateway.runs.linked_runs import rerun_in_linked_run
 
     async def rerun(run: RunRow) -> dict[str, object]:
         fields = RerunRequest(name=request.name, reason=request.reason, choose=request.choose)

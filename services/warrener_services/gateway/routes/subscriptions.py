@@ -11,9 +11,9 @@ from sse_starlette import EventSourceResponse
 from warrener.api.datasets_and_events import (
     SubscriptionEventPage,
 )
-from warrener.core.field_types import SequenceNumber
-from warrener.events.topics import format_topic
+from warrener.formats.field_types import SequenceNumber
 from warrener.messages.base import NameText
+from warrener_services.control_plane.events.topics import format_topic
 from warrener_services.gateway.events import subscriptions
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 

@@ -15,12 +15,10 @@ from pydantic import Field
 from warrener.api.base import RequestModel
 from warrener.api.tasks import FullLogPageView, LogPage
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.field_types import MAX_INT32
-from warrener.db.base import Transaction
+from warrener.formats.field_types import MAX_INT32
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.full_logs import fetch_full_log_page
-from warrener_services.gateway.long_polling import FALLBACK_POLL_S
 from warrener_services.gateway.queries.logs import (
     build_log_page,
     build_log_tail,
@@ -29,6 +27,8 @@ from warrener_services.gateway.queries.logs import (
 from warrener_services.gateway.queries.runs import LogSource, find_log_source, find_task
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam, create_router
 from warrener_services.gateway.routes.tasks import AttemptParam
+from warrener_services.gateway.state.long_polling import FALLBACK_POLL_S
+from warrener_services.gateway.storage.full_logs import fetch_full_log_page
 
 router = create_router(prefix="/runs/{run}", tags=["tasks"])
 

@@ -20,11 +20,11 @@ from warrener.api.tasks import (
     TaskSortOrder,
 )
 from warrener.core.errors import InvalidRequestError
-from warrener.core.field_types import MAX_INT32, SanitizeForStorage
-from warrener.core.ids import ITEM_NAME_PATTERN
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskFilter
+from warrener.formats.field_types import MAX_INT32, SanitizeForStorage
+from warrener.model.ids import ITEM_NAME_PATTERN
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.tasks import TaskFilter
 from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import add_task_wait_reasons, explain_tasks
 from warrener_services.gateway.queries.runs import build_task_detail, find_run, find_task

@@ -33,26 +33,26 @@ from warrener.api.uploads import (
 )
 from warrener.api.workflows import ParamFile
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
-from warrener.core.ids import new_token
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.pools import DEFAULT_POOL
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Transaction
-from warrener.db.rows.runs import UploadRow
 from warrener.files.manifest import LAUNCH_FILES_DIR, PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
+from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.encryption import seal
 from warrener.messages.run_files import MAX_PIECE_BYTES
 from warrener.messages.signing import is_same_token
 from warrener.messages.state_keys import STATE_KEYS
+from warrener.model.ids import new_token
+from warrener.model.pools import DEFAULT_POOL
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.directory import DirectoryPath
-from warrener_services.gateway.contents import explain_store_errors
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import UploadRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
-from warrener_services.gateway.transfers import (
+from warrener_services.gateway.state.contents import explain_store_errors
+from warrener_services.gateway.storage.transfers import (
     Receiver,
     build_content_response,
     iter_body,

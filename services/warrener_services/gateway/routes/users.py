@@ -16,15 +16,15 @@ from warrener.api.users import (
     UserView,
 )
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
-from warrener.core.users import MemberKind, Role
-from warrener.db.base import Transaction
-from warrener.db.rows.users import ProjectMemberRow
 from warrener.messages.base import ProjectText
-from warrener_services.gateway.audit import add_audit_project
+from warrener.model.users import MemberKind, Role
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.kinds.users import check_project, get_user, wait_for_cached_callers
 from warrener_services.gateway.middleware.users import confirm_caller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
+from warrener_services.gateway.state.audit import add_audit_project
 
 router = create_router(tags=["users and projects"])
 

@@ -12,12 +12,12 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.api.workflows import StartRunRequest, WorkflowDetailView, WorkflowPage, WorkflowStateView
 from warrener.core.errors import ConflictError
-from warrener.core.field_types import SanitizeForStorage
-from warrener.db.base import Transaction
-from warrener_services.gateway import workflows
-from warrener_services.gateway.audit import set_audit_workflow
+from warrener.formats.field_types import SanitizeForStorage
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 from warrener_services.gateway.routes.uploads import attach_param_files
+from warrener_services.gateway.state.audit import set_audit_workflow
+from warrener_services.gateway.workflows import catalog
 
 router = create_router(prefix="/workflows", tags=["workflows"])
 
@@ -35,7 +35,7 @@ async def list_workflows(
     wait_reason: Annotated[bool, Query(description="Whether to set each workflow's `active_run`.")] = False,
 ) -> WorkflowPage:
     """List the workflows that are deployed in a project or have runs, by name, with their schedules and latest runs."""
-    return await workflows.list_workflows(gateway, project, search, after, limit, wait_reason=wait_reason)
+    return await catalog.list_workflows(gateway, project, search, after, limit, wait_reason=wait_reason)
 
 
 @router.get("/{name}", summary="Get a workflow and its parameters")
@@ -52,7 +52,7 @@ async def get_workflow(
     ] = None,
 ) -> WorkflowDetailView:
     """Return a workflow with its deployment, and with the definition and the parameters that a new run would have."""
-    return await workflows.describe_workflow(gateway, project, name, source_run)
+    return await catalog.describe_workflow(gateway, project, name, source_run)
 
 
 @router.post("/{name}/runs", status_code=202, summary="Start a run of a known workflow")
@@ -68,7 +68,7 @@ async def start_run(
     The run belongs to the caller. Only for the built-in administrator, it gets the owner of its source.
     """
     attach_files = partial(attach_param_files, gateway, request.param_files) if request.param_files else None
-    return await workflows.start_run(gateway, project, name, request, attach_files)
+    return await catalog.start_run(gateway, project, name, request, attach_files)
 
 
 @router.get("/{name}/state", summary="Get the state of a Python workflow")

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from warrener.api.run_graphs import TimelinePhase
-from warrener.core.task_states import TaskState
-from warrener.db.queries.run_graphs import EDGE_BITS, NOT_YET_S
-from warrener.db.rows.run_graphs import AttemptTimes, MapExtent
-from warrener.scheduling.task_groups import ON_FINALLY
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.queries.run_graphs import EDGE_BITS, NOT_YET_S
+from warrener_services.control_plane.db.rows.run_graphs import AttemptTimes, MapExtent
+from warrener_services.control_plane.rules.task_groups import ON_FINALLY
 from warrener_services.gateway.run_graphs.snapshots import BLOCK_SIZE, NO_END, RunSnapshot
 
 

@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from warrener.api.run_graphs import GroupEdgeView, RunGraphView, TaskGroupView
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.db.rows.run_graphs import GroupStateCount, MapExtent
-from warrener.scheduling.task_groups import TaskGroup
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
+from warrener_services.control_plane.db.rows.run_graphs import GroupStateCount, MapExtent
+from warrener_services.control_plane.rules.task_groups import TaskGroup
 from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
 STATE_PRECEDENCE = (

@@ -16,14 +16,14 @@ from cachetools import LRUCache
 
 from warrener.api.run_graphs import GroupResourcesView, RunGraphView, RunResourcesView, RunTimelineView
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.validation_messages import suggest_name
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.run_graphs import get_revision
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import GroupMembers
+from warrener.formats.validation_messages import suggest_name
 from warrener.messages.usage_and_progress import ResourceUsage, parse_usage
-from warrener.scheduling.task_groups import NO_GROUP, TaskGroup, TaskGrouping, group_tasks
+from warrener.model.ids import RunId, TaskRef
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.run_graphs import get_revision
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import GroupMembers
+from warrener_services.control_plane.rules.task_groups import NO_GROUP, TaskGroup, TaskGrouping, group_tasks
 from warrener_services.gateway.run_graphs.graph import build_graph_view
 from warrener_services.gateway.run_graphs.snapshots import (
     BlockItems,

@@ -15,10 +15,10 @@ from datetime import datetime
 from itertools import compress, groupby, repeat
 from operator import eq
 
-from warrener.db.base import Transaction
-from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, ItemColumns, MapExtent
-from warrener.db.rows.runs import RunRow
-from warrener.scheduling.task_groups import NO_GROUP, TaskGrouping
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.run_graphs import AttemptColumns, GroupStateCount, ItemColumns, MapExtent
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.rules.task_groups import NO_GROUP, TaskGrouping
 
 BLOCK_SIZE = 4_096
 """The number of task numbers in a block. Reading one takes a few milliseconds."""

@@ -27,10 +27,10 @@ from warrener.api.run_graphs import (
     TimelineRowView,
     TimeSpanView,
 )
-from warrener.core.task_states import TaskState
-from warrener.db.queries.run_graphs import NOT_YET_S
-from warrener.db.rows.run_graphs import AttemptColumns, AttemptTimes
-from warrener.db.rows.runs import RunRow
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.queries.run_graphs import NOT_YET_S
+from warrener_services.control_plane.db.rows.run_graphs import AttemptColumns, AttemptTimes
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.run_graphs.critical_path import CriticalPathFinder, PathSegment, list_attempts
 from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 

@@ -16,33 +16,39 @@ from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.caches import TextCache
 from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_cpu_limit_error, get_thread_cpu_s
 from warrener.core.errors import ForbiddenError, InvalidWorkflowError
-from warrener.core.ids import new_token
-from warrener.core.json_utils import dump_json
-from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_states import TaskRole
-from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
-from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.run_commands import RunAuditEntry
-from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
-from warrener.db.rows.schedules import ScheduleOccurrenceRow
-from warrener.events.workflow_links import list_run_windows
+from warrener.formats.json_utils import dump_json
+from warrener.formats.validation_messages import MAX_PROBLEMS, format_problems
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import new_token
+from warrener.model.resources import ONE_SLOT
+from warrener.model.task_queues import LOCAL_TARGET
+from warrener.model.task_states import TaskRole
 from warrener.scheduling.limits import LimitUse
-from warrener.scheduling.placement.resources import ONE_SLOT
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
-from warrener.workflows.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy, apply_task_classes
+from warrener.workflows.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy
 from warrener.workflows.sources import find_uses_without_directory
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.triggers import AwaitsOrProducesEntry
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig
-from warrener.workflows.worker_matching import get_planned_resources
+from warrener_services.control_plane.configuration.active_policy import apply_task_classes
+from warrener_services.control_plane.configuration.target_plans import apply_targets
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.db.rows.run_commands import RunAuditEntry
+from warrener_services.control_plane.db.rows.runs import (
+    RunRow,
+    RunTagOrNoteRow,
+    WorkflowDefinitionRow,
+    build_annotations,
+)
+from warrener_services.control_plane.db.rows.schedules import ScheduleOccurrenceRow
+from warrener_services.control_plane.events.workflow_links import list_run_windows
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, build_definition_row
+from warrener_services.control_plane.runs.worker_matching import get_planned_resources
 from warrener_services.gateway.callers import ApiCaller
-from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
+from warrener_services.gateway.submissions.directory_checks import DirectoryNeed, list_directory_needs
 
 _rng = SystemRandom()
 _yaml_definitions = TextCache[WorkflowDefinition](capacity_chars=1024 * 1024)

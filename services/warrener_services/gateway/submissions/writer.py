@@ -21,11 +21,11 @@ from functools import partial
 
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
-from warrener.core.json_utils import is_same_json
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
-from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
+from warrener.formats.json_utils import is_same_json
 from warrener.messages.base import split_into_batches
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
+from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_BATCH_RUNS = 1_000

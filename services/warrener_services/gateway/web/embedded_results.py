@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from markupsafe import Markup
 
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.sizes import format_size
-from warrener.core.text import decode_text
-from warrener_services.gateway.run_reader import FileStart
+from warrener.formats.sizes import format_size
+from warrener.formats.text import decode_text
+from warrener_services.gateway.storage.run_reader import FileStart
 from warrener_services.gateway.web.documents import (
     STORAGE_SCRIPT,
     get_document_type,

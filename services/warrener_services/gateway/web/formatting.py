@@ -14,16 +14,20 @@ from markupsafe import Markup
 from warrener.api.admin import LimitView
 from warrener.api.alerts import AlertView
 from warrener.api.descriptions.map_progress import format_map_progress
+from warrener.api.descriptions.task_display import get_display_state
 from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView, RunView
 from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
-from warrener.core.control_characters import MAX_REASON_CHARS, strip_control_characters
-from warrener.core.redaction import redact_param, redact_urls
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
+from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.formats.control_characters import MAX_REASON_CHARS, strip_control_characters
+from warrener.formats.redaction import redact_param, redact_urls
+from warrener.formats.timezones import get_timezone
+from warrener.model.alerts import get_alert_kind_info
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import (
     LEASED_STATES,
     MONITORED_STATES,
     TOP_LEVEL_ROLES,
@@ -31,10 +35,6 @@ from warrener.core.task_states import (
     TaskState,
     get_active_state,
 )
-from warrener.core.timezones import get_timezone
-from warrener.files.manifest import LAUNCH_FILES_DIR
-from warrener.local.run_progress.task_display import get_display_state
-from warrener.scheduling.alerts import get_alert_kind_info
 from warrener.scheduling.limits import MAX_LIMIT_VALUE
 
 STATE_ORDER = (

@@ -10,9 +10,9 @@ from itertools import chain, compress
 from typing import NamedTuple
 
 from warrener.api.runs import RunView
-from warrener.core.task_kinds import get_map_name
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
+from warrener.model.task_kinds import get_map_name
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_listed_run_views, find_run
 from warrener_services.gateway.routes.run_graphs import get_graph

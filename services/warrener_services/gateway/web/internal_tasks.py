@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from warrener.api.run_graphs import RunGraphView, RunTimelineView, TaskGroupView
 from warrener.api.tasks import TaskDependenciesView, TaskView
-from warrener.core.task_states import BUILD_ROLES, TaskRole
+from warrener.model.task_states import BUILD_ROLES, TaskRole
 from warrener_services.gateway.web.formatting import FAILED_STATES
 
 _INTERNAL_ROLES = BUILD_ROLES | {TaskRole.PUBLISH}

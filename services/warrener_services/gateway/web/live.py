@@ -1,7 +1,7 @@
 """Keep open pages up to date, by rendering them again and sending what has changed as server-sent events.
 
 A page marks its changing parts with an `id` and `data-live`. `GET /live?page=…` calls the page's own route, with its
-permission check, and extracts those regions from the HTML. `static/live.js` applies them. `gateway/live_pages.py`
+permission check, and extracts those regions from the HTML. `static/live.js` applies them. `gateway/state/live_pages.py`
 shares and paces the renders.
 """
 
@@ -23,10 +23,10 @@ from fastapi.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from warrener.core.errors import InvalidRequestError, UnavailableError
-from warrener_services.gateway.live_pages import LivePage, LivePageRegistry, Renderer, Snapshot, send_events
-from warrener_services.gateway.long_polling import ANY_RUN
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.state.live_pages import LivePage, LivePageRegistry, Renderer, Snapshot, send_events
+from warrener_services.gateway.state.long_polling import ANY_RUN
 
 log = structlog.get_logger(__name__)
 router = APIRouter()

@@ -15,10 +15,10 @@ from typing import Literal, NamedTuple
 
 from fastapi import Request
 
-from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId
-from warrener.db.rows.logs_and_messages import LogChunkRow
+from warrener.formats.control_characters import strip_control_characters
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.task_logs import LogRequest, get_log_page
 from warrener_services.gateway.web.live import is_live_render

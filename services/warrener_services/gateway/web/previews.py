@@ -1,7 +1,7 @@
 """Build the previews of files and of Python values, which the macro `preview` of `results.html` displays.
 
 Both come from jobs, and are untrusted. Only the beginning of a file is read, and no value is ever decoded: its job has
-described it (see `warrener.sdk.previews`).
+described it (see `warrener.sdk.values.previews`).
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
-from warrener.core.json_utils import Json
-from warrener.core.sizes import format_binary_size
-from warrener.core.text import decode_text
+from warrener.formats.json_utils import Json
+from warrener.formats.sizes import format_binary_size
+from warrener.formats.text import decode_text
 from warrener.fs.threads import run_in_thread
 from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
@@ -23,7 +23,7 @@ from warrener.workflows.tables.layout import MAX_COMMENT_LINES, MAX_ROWS_ABOVE_H
 from warrener.workflows.tables.reader import parse_table
 from warrener.workflows.tables.records import TableError
 from warrener.workflows.tables.workbooks import convert_workbook, is_workbook, parse_worksheets
-from warrener_services.gateway.run_reader import FileStart, RunReader
+from warrener_services.gateway.storage.run_reader import FileStart, RunReader
 from warrener_services.gateway.web.documents import DocumentType, get_document_type
 from warrener_services.gateway.web.formatting import format_json, format_value
 

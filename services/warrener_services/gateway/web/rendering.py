@@ -32,12 +32,12 @@ from warrener.api.admin import count_used_slots
 from warrener.api.descriptions.audit_log import format_audit_action
 from warrener.api.links import API_PREFIX, build_application_run_path, build_run_path, build_task_path, quote_segment
 from warrener.api.tasks import ReferenceView
-from warrener.core.durations import format_duration
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.json_utils import parse_json_object
-from warrener.core.redaction import redact_urls
-from warrener.core.sizes import format_binary_size, format_size
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.formats.durations import format_duration
+from warrener.formats.json_utils import parse_json_object
+from warrener.formats.redaction import redact_urls
+from warrener.formats.sizes import format_binary_size, format_size
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY

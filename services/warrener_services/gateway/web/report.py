@@ -17,10 +17,10 @@ from warrener.api.base import ResponseModel
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import AttemptView, TaskView
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.redaction import redact_for_sharing, redact_param
-from warrener.core.task_states import TaskState
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.json_utils import Json, dump_json_unicode
+from warrener.formats.redaction import redact_for_sharing, redact_param
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline

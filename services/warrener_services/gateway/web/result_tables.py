@@ -19,12 +19,12 @@ from cachetools import LRUCache
 
 from warrener.api.runs import RunPage, RunView
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, parse_json_object
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.rows.run_graphs import TaskValues
+from warrener.formats.json_utils import Json, parse_json_object
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskState
 from warrener.sdk.encoding import drop_hidden_arguments
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.run_graphs import TaskValues
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.runs import get_params
 from warrener_services.gateway.web.formatting import format_param

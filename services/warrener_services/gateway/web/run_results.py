@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from warrener.api.runs import RunView
 from warrener.core.errors import NotFoundError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import tasks
-from warrener_services.gateway.run_reader import open_run
+from warrener_services.gateway.storage.run_reader import open_run
 from warrener_services.gateway.web.documents import sort_reports
 from warrener_services.gateway.web.previews import Preview, preview_value
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from warrener.core.errors import NotFoundError
-from warrener.core.json_utils import Json
 from warrener.files.manifest import FUNCTIONS_DIR
+from warrener.formats.json_utils import Json
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access, is_allowed
 

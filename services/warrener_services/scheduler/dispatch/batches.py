@@ -13,30 +13,29 @@ from pydantic_core import from_json
 
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
-from warrener.core import task_queues
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MAX_DURATION_S, MAX_SHORT_STRING_LENGTH
-from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.pools import qualify_name
-from warrener.core.redaction import SECRET_PREFIX
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import TaskQueue
-from warrener.core.trace_ids import format_traceparent
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import MAX_DURATION_S, MAX_SHORT_STRING_LENGTH
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.redaction import SECRET_PREFIX
 from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
 from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, needs_keys
 from warrener.messages.usage_and_progress import parse_progress
-from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
-from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size, compute_job_batch_size
+from warrener.model import task_queues
+from warrener.model.attempt_progress import MAX_MESSAGE_LENGTH
+from warrener.model.ids import DEFAULT_PROJECT, TaskRef, new_token
+from warrener.model.pools import qualify_name
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import TaskQueue
+from warrener.model.trace_ids import format_traceparent
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
-from warrener.workflows.quotas import describe_full_storage
+from warrener_services.control_plane.configuration.quotas import describe_full_storage
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.grants import find_only_taker, grant_with_dispatch
 from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
@@ -48,6 +47,11 @@ from warrener_services.scheduler.lifecycle.attempts import (
 from warrener_services.scheduler.lifecycle.files.layers import list_layers
 from warrener_services.scheduler.lifecycle.python import serialize_page
 from warrener_services.scheduler.lifecycle.reuse.lookup import get_touch_request, list_known_inputs
+from warrener_services.scheduler.state.dispatch_credit import (
+    LONG_TASK_DURATION,
+    compute_batch_size,
+    compute_job_batch_size,
+)
 from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord

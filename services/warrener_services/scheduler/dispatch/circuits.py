@@ -10,13 +10,13 @@ from datetime import timedelta
 from itertools import takewhile
 
 from warrener.core.errors import FailureCause
-from warrener.core.pools import PoolQueue
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState, TaskTransition
-from warrener.db.rows.events import EventProcessorInboxType
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage_and_progress import ProgressReport
-from warrener.scheduling.circuits import Circuit, get_circuit_name
+from warrener.model.pools import PoolQueue
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState, TaskTransition
+from warrener_services.control_plane.db.rows.events import EventProcessorInboxType
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.circuits import Circuit, get_circuit_name
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_TARGET_FAULTS = 10

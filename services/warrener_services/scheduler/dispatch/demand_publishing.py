@@ -10,12 +10,12 @@ from typing import TypeVar
 
 import structlog
 
-from warrener.core.field_types import MAX_DURATION_S, MAX_INT32
-from warrener.core.ids import is_valid_name
-from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
-from warrener.core.task_queues import SITE_BOUND_QUEUES
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import MAX_DURATION_S, MAX_INT32
 from warrener.messages.control import QueueDemand, SchedulerDemand
+from warrener.model.ids import is_valid_name
+from warrener.model.pools import PoolQueue, get_pool_queue, get_worker_pool
+from warrener.model.task_queues import SITE_BOUND_QUEUES
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch import reservations
 from warrener_services.scheduler.dispatch.dispatcher import find_pause
 from warrener_services.scheduler.dispatch.queue_waits import update_queue_waits

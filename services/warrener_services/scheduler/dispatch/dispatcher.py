@@ -20,18 +20,17 @@ import math
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
-from warrener.core.ids import WorkerName
-from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskRole, TaskTransition, WaitReason
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
+from warrener.model.ids import WorkerName
+from warrener.model.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
+from warrener.model.resources import ResourceVector
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskRole, TaskTransition, WaitReason
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import ReservationGap
-from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflows.worker_matching import list_pause_selectors
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
 from warrener_services.scheduler.dispatch.drivers import drop_lost_process
@@ -50,6 +49,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
 from warrener_services.scheduler.lifecycle.reuse.leases import is_still_miss, recall, take_lease
 from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.state.attempts import TaskQueueLoad
+from warrener_services.scheduler.state.dispatch_credit import LONG_TASK_DURATION
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.core.task_states import WaitReason
-from warrener.db.rows.drivers import DriverProcessRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
+from warrener.model.task_states import WaitReason
 from warrener.scheduling.drivers import has_room_for_driver
 from warrener.scheduling.placement.costs import AffinityCost, explain_mismatch
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener_services.control_plane.db.rows.drivers import DriverProcessRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.placement_inputs import build_base_candidate, build_empty_node
 from warrener_services.scheduler.lifecycle.python import drop_process
 from warrener_services.scheduler.state.polling import POLL_INTERVAL

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.core.ids import InstanceId
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant
+from warrener.model.ids import InstanceId
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskTransition
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.sites import get_cross_site_origin, get_required_location, pin_run_to_site
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location

@@ -10,13 +10,13 @@ from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import islice
 
-from warrener.core.pools import PoolQueue, get_pool_queue, qualify_name
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.pools import PoolQueue, get_pool_queue, qualify_name
+from warrener.model.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.placement.costs import PlacementNode
-from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflows.worker_matching import (
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.worker_matching import (
     WorkerMatchingBudget,
     build_candidate,
     build_dedication_selectors,

@@ -9,12 +9,12 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any
 
-from warrener.core.ids import TaskRef
-from warrener.core.pools import get_pool_queue, split_name
-from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import TaskState, WaitReason
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
+from warrener.model.ids import TaskRef
+from warrener.model.pools import get_pool_queue, split_name
+from warrener.model.resources import ResourceVector
+from warrener.model.task_queues import get_job_queue
+from warrener.model.task_states import TaskState, WaitReason
 from warrener.scheduling.placement.costs import (
     AffinityCost,
     AttributeValue,
@@ -23,10 +23,10 @@ from warrener.scheduling.placement.costs import (
     explain_mismatch,
     get_host_cost_ms,
 )
-from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.task_policy import PlacementAffinity
 from warrener.workflows.templates.requirement_expressions import parse_requirement
-from warrener.workflows.worker_matching import build_candidate, build_dedication_selectors
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.worker_matching import build_candidate, build_dedication_selectors
 from warrener_services.scheduler.lifecycle.sites import get_required_location
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord

@@ -17,14 +17,13 @@ from typing import NamedTuple
 import structlog
 
 from warrener.core.errors import describe_error
-from warrener.core.ids import WorkerName
-from warrener.core.pools import PoolQueue
-from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import WaitReason
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import WorkerName
+from warrener.model.pools import PoolQueue
+from warrener.model.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
+from warrener.model.task_queues import get_queue_app
+from warrener.model.task_states import WaitReason
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable, get_locality_wait_s
-from warrener.scheduling.placement.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
 from warrener.scheduling.placement.strategies import (
     IdenticalTaskGroup,
     NodeAssignment,
@@ -32,6 +31,7 @@ from warrener.scheduling.placement.strategies import (
     get_placement_strategy,
 )
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch import reservations
 from warrener_services.scheduler.dispatch.drivers import build_driver_affinity
 from warrener_services.scheduler.dispatch.placement_inputs import (

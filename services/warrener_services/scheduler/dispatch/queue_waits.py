@@ -15,15 +15,19 @@ from datetime import timedelta
 from functools import cache, cached_property, partial
 from itertools import zip_longest
 
-from warrener.core.pools import PoolQueue, get_pool_queue
-from warrener.core.task_states import WaitReason
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.scheduling_keys import compute_scheduling_key_digest
 from warrener.messages.control import MAX_WAIT_NAMES, QueueWait
-from warrener.scheduling.circuits import get_circuit_name
+from warrener.model.pools import PoolQueue, get_pool_queue
+from warrener.model.resources import ResourceVector
+from warrener.model.task_states import WaitReason
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, explain_mismatch
-from warrener.scheduling.placement.resources import ResourceVector
-from warrener.workflows.worker_matching import WorkerMatchingBudget, count_mismatches, explain_no_match
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.scheduling_keys import compute_scheduling_key_digest
+from warrener_services.control_plane.rules.circuits import get_circuit_name
+from warrener_services.control_plane.runs.worker_matching import (
+    WorkerMatchingBudget,
+    count_mismatches,
+    explain_no_match,
+)
 from warrener_services.scheduler.dispatch.dispatcher import find_pause
 from warrener_services.scheduler.dispatch.drivers import count_driver_memory_mib
 from warrener_services.scheduler.dispatch.placement_inputs import (

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Hashable, Iterable, Iterator
 
-from warrener.core.field_types import MAX_DURATION_S
-from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import MAX_DURATION_S
 from warrener.messages.control import PeerWorkerReservationNotice
+from warrener.model.pools import PoolQueue, get_pool_queue, get_worker_pool
+from warrener.model.resources import UNLIMITED, ResourceVector
+from warrener.model.task_states import TaskState
 from warrener.scheduling.placement.costs import PlacementCandidate, ReservationGap
 from warrener.scheduling.placement.greedy_placement import (
     ExpectedRelease,
@@ -23,7 +23,7 @@ from warrener.scheduling.placement.greedy_placement import (
     compute_vacancy,
     get_max_remaining_s,
 )
-from warrener.scheduling.placement.resources import UNLIMITED, ResourceVector
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.attempts import WorkerReservation
 from warrener_services.scheduler.state.peer_demand import DEMAND_TTL
 from warrener_services.scheduler.state.run_times import get_max_duration_s

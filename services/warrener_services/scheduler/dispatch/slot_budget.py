@@ -7,12 +7,12 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
-from warrener.core.pools import PoolQueue
-from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import WaitReason
-from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
+from warrener.model.pools import PoolQueue
+from warrener.model.task_queues import get_queue_app
+from warrener.model.task_states import WaitReason
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
+from warrener_services.scheduler.state.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.scheduler_state import SchedulerState

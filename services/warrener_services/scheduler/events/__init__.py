@@ -1,6 +1,7 @@
 """The event processor, which handles data sets, events and waits.
 
-All decisions are made sequentially, while holding the lock on the event journal (`warrener.events.journal`).
+All decisions are made sequentially, while holding the lock on the event journal
+(`warrener_services.control_plane.events.journal`).
 
     scheduler tick ─▶ inbox ──┐            ┌─▶ consumers ─▶ runs, announcements, signals
                               ├─▶ journal ─┼─▶ waits ─────▶ wakeups ─▶ scheduler tick

@@ -13,14 +13,19 @@ from datetime import datetime, timedelta
 from heapq import heappop, heappush
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.event_outcomes import EventDeliveryOutcome
-from warrener.core.ids import RunId
-from warrener.core.json_utils import dump_json
-from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME, SECOND
-from warrener.db.rows.events import EventConsumerRow, EventDeliveryRow, EventJournalEntryRow, PendingEventBatchRow
-from warrener.events.journal import EventJournal, build_dead_letter_alert
-from warrener.scheduling.alerts import to_single_line
+from warrener.formats.json_utils import dump_json
+from warrener.formats.timezones import MAX_DATETIME, MIN_DATETIME, SECOND
+from warrener.model.alerts import to_single_line
+from warrener.model.event_outcomes import EventDeliveryOutcome
+from warrener.model.ids import RunId
 from warrener.workflows.spec.triggers import get_quorum
+from warrener_services.control_plane.db.rows.events import (
+    EventConsumerRow,
+    EventDeliveryRow,
+    EventJournalEntryRow,
+    PendingEventBatchRow,
+)
+from warrener_services.control_plane.events.journal import EventJournal, build_dead_letter_alert
 from warrener_services.scheduler.events.consumer_actions import (
     EventConsumerActions,
     EventConsumerBlockReason,

@@ -18,35 +18,39 @@ from typing import NamedTuple
 from pydantic_core import from_json
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
-from warrener.core.event_outcomes import EventDeliveryOutcome
-from warrener.core.ids import RunId, new_token
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
-from warrener.core.timezones import get_timezone, parse_datetime
-from warrener.core.users import OWNER_SEPARATOR
-from warrener.core.validation_messages import (
+from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
+from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.timezones import get_timezone, parse_datetime
+from warrener.formats.validation_messages import (
     ValidationProblem,
     find_non_json,
     format_problems,
 )
-from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventJournalEntryRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, build_schedule_name
-from warrener.events.datasets import DatasetAnnouncement, announce
-from warrener.events.journal import EventJournal, publish_event
-from warrener.events.topics import format_topic, get_display_name
-from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
-from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.dataset_partitions import matches_partition
-from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
+from warrener.model.dataset_partitions import matches_partition
+from warrener.model.event_outcomes import EventDeliveryOutcome
+from warrener.model.ids import RunId, new_token
+from warrener.model.run_states import RunState
+from warrener.model.users import OWNER_SEPARATOR
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner, defer_if_slow, get_owner_rejection
-from warrener.workflows.quotas import RunQuotaTracker
-from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.spec.secrets import validate_secret_params
 from warrener.workflows.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateOutputBudget
+from warrener_services.control_plane.configuration.active_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener_services.control_plane.configuration.active_targets import (
+    NO_ACTIVE_TARGETS,
+    ActiveTargetsConfig,
+    load_active_targets,
+)
+from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
+from warrener_services.control_plane.db.rows.events import DatasetReadRow, EventConsumerRow, EventJournalEntryRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, build_schedule_name
+from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
+from warrener_services.control_plane.events.journal import EventJournal, publish_event
+from warrener_services.control_plane.events.topics import format_topic, get_display_name
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, defer_if_slow, get_owner_rejection
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
 
 

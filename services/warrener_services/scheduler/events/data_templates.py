@@ -7,11 +7,17 @@ from contextlib import contextmanager
 from datetime import datetime
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
-from warrener.core.validation_messages import describe_value
-from warrener.db.rows.runs import RunRow
-from warrener.events.wait_conditions import (
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import SUPPORTED_YEARS, get_timezone
+from warrener.formats.validation_messages import describe_value
+from warrener.model.dataset_partitions import validate_partition_path
+from warrener.scheduling.timetables.relative_windows import parse_window
+from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
+from warrener.workflows.templates.compiler import Template, compile_expression, compile_template
+from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
+from warrener.workflows.templates.time_filters import to_zoned_time
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.events.wait_conditions import (
     CallbackCondition,
     Condition,
     DatasetCondition,
@@ -21,12 +27,6 @@ from warrener.events.wait_conditions import (
     dump_conditions,
     parse_condition,
 )
-from warrener.scheduling.dataset_partitions import validate_partition_path
-from warrener.scheduling.timetables.relative_windows import parse_window
-from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
-from warrener.workflows.templates.compiler import Template, compile_expression, compile_template
-from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
-from warrener.workflows.templates.time_filters import to_zoned_time
 
 TemplateContext = Mapping[str, Json]
 _MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}

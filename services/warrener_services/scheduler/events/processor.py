@@ -18,17 +18,19 @@ import structlog
 
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
-from warrener.core.task_states import DeferredWaitType
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.events import (
+from warrener.messages.sensors import SensorResult
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.task_states import DeferredWaitType
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.events import (
     EventProcessorInboxRow,
     EventProcessorInboxType,
     TaskWaitRow,
     TaskWaitTopicRow,
     TaskWakeReason,
 )
-from warrener.events.datasets import DatasetAnnouncement, announce
-from warrener.events.journal import (
+from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
+from warrener_services.control_plane.events.journal import (
     TIME_SLICE_S,
     EventJournal,
     append_subscription_events,
@@ -36,9 +38,9 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
-from warrener.events.topics import EVENT_WAIT_TYPES
-from warrener.events.wait_conditions import (
+from warrener_services.control_plane.events.target_circuits import close_circuit, grant_probe, record_failure
+from warrener_services.control_plane.events.topics import EVENT_WAIT_TYPES
+from warrener_services.control_plane.events.wait_conditions import (
     CallbackCondition,
     CallbackWaitState,
     ExternalJob,
@@ -48,8 +50,6 @@ from warrener.events.wait_conditions import (
     load_conditions,
     with_progress,
 )
-from warrener.messages.sensors import SensorResult
-from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.events.conditions.base import SensorCache, SensorRequest, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import EXPECTED_TOPIC_PREFIX
 from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC

@@ -10,16 +10,16 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import DeferredWaitType
-from warrener.db.rows.events import (
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import DeferredWaitType
+from warrener_services.control_plane.db.rows.events import (
     TaskWaitRow,
     TaskWaitTopicRow,
     format_task_numbers,
 )
-from warrener.events.journal import EventJournal
-from warrener.events.topics import format_wait_name
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.events.topics import format_wait_name
 
 _MAX_TASKS_PER_WAIT = 100
 

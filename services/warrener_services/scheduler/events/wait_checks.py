@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Sequence
 
-from warrener.core.durations import format_duration_literal
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import get_run_shard
-from warrener.core.json_utils import dump_json
-from warrener.db.rows.events import DatasetReadRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
-from warrener.events.journal import EventJournal
-from warrener.events.wait_conditions import (
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.json_utils import dump_json
+from warrener.model.alerts import Alert, AlertKind, to_single_line
+from warrener.model.ids import get_run_shard
+from warrener_services.control_plane.db.rows.events import DatasetReadRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.events.wait_conditions import (
     CallbackCondition,
     Condition,
     DatasetCondition,
@@ -22,7 +23,6 @@ from warrener.events.wait_conditions import (
     load_conditions,
     with_progress,
 )
-from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener_services.scheduler.events.conditions.base import SensorCache, WaitCheckContext, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
 from warrener_services.scheduler.events.conditions.run_windows import check_run_window

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import get_run_shard
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.reports import AttemptClaim, ClaimBatch
+from warrener.model.ids import get_run_shard
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.grants import build_grant, grant_attempt
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.lifecycle.attempts import expire_if_late, requeue

@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
-from warrener.db.rows.run_commands import RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.run_commands import RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.periodic_checks import run_periodic_checks
 from warrener_services.scheduler.handlers import run_commands
 from warrener_services.scheduler.handlers.host_restrictions import poll_host_restrictions

@@ -15,14 +15,14 @@ from dataclasses import replace
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause, InvalidStateError, InvalidWorkflowError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.json_utils import Json, dump_json, parse_json_object
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState, TaskTransition
-from warrener.db.rows.run_commands import RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import sanitize_for_storage
+from warrener.formats.json_utils import Json, dump_json, parse_json_object
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState, TaskTransition
 from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener_services.control_plane.db.rows.run_commands import RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.completion import request_halt
 from warrener_services.scheduler.lifecycle.python import CallAppender
 from warrener_services.scheduler.tick.tick import Tick

@@ -15,21 +15,21 @@ from dataclasses import replace
 from functools import lru_cache
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import dump_json, dump_json_unicode
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.task_states import AWAITED_RUN_FAILED, DeferredWaitType, TaskState, TaskTransition
-from warrener.db.rows.events import (
+from warrener.formats.json_utils import dump_json, dump_json_unicode
+from warrener.messages.control import SchedulerWakeupMessage
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
+from warrener.model.task_states import AWAITED_RUN_FAILED, DeferredWaitType, TaskState, TaskTransition
+from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
+from warrener_services.control_plane.db.rows.events import (
     EVENT_PROCESSOR_SHARD,
     EventProcessorInboxType,
     TaskWakeReason,
     TaskWakeupRow,
     format_task_numbers,
 )
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import format_topic
-from warrener.messages.control import SchedulerWakeupMessage
-from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.topics import format_topic
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.dependencies import start_task

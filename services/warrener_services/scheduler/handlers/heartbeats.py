@@ -7,18 +7,18 @@ from datetime import datetime, timedelta
 
 from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import FailureCause
-from warrener.core.ids import NO_ATTEMPT, get_run_shard
-from warrener.core.pools import get_worker_pool
-from warrener.core.task_queues import TaskQueue, get_queue_app
-from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.dispatches import DuplicateWorkerNotice, StopAttemptCommand
 from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt
 from warrener.messages.signing import is_same_token
 from warrener.messages.usage_and_progress import TargetJobReport
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import NO_ATTEMPT, get_run_shard
+from warrener.model.pools import get_worker_pool
+from warrener.model.task_queues import TaskQueue, get_queue_app
+from warrener.model.task_states import LEASED_STATES, MONITORED_STATES, TaskState, TaskTransition
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
 from warrener_services.scheduler.handlers.reports import record_job, record_progress

@@ -1,7 +1,7 @@
 """Enforces drains and host quarantines, and counts the failures that lead to a quarantine.
 
 Workers are told how many of their slots they may use, and administrators are alerted with the reason. The quarantine
-rules are in `warrener.scheduling.fleet.quarantine`.
+rules are in `warrener_services.control_plane.rules.quarantine`.
 
 A failure is counted against a host when:
 
@@ -22,13 +22,13 @@ from datetime import timedelta
 import structlog
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.pools import split_name
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import AttemptReport
-from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.fleet.quarantine import HostQuarantine, record_host_failure, record_host_success
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import TaskRef
+from warrener.model.pools import split_name
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.quarantine import HostQuarantine, record_host_failure, record_host_success
 from warrener_services.scheduler.lifecycle.attempts import requeue
 from warrener_services.scheduler.tick.tick import Tick
 

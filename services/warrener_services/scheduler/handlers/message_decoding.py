@@ -12,14 +12,14 @@ import structlog
 from warrener.broker.base import MAX_BODY_BYTES, BrokerDelivery
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE, get_queue_type, get_sending_pool
 from warrener.core.errors import ForgedMessageError, InvalidMessageError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.db.rows.logs_and_messages import DeadLetterRow
+from warrener.formats.field_types import sanitize_for_storage
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import MembershipUpdate, SchedulerWakeupMessage
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
 from warrener_services.scheduler.handlers.submissions import build_rejections, check_reply_to
 from warrener_services.scheduler.handlers.worker_authentication import check_worker_name, remove_foreign_attempts
 from warrener_services.scheduler.tick.tick import Tick

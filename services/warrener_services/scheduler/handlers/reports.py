@@ -6,12 +6,19 @@ import json
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
-from warrener.core.json_utils import Json
-from warrener.core.pools import get_worker_pool
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.task_states import (
+from warrener.formats.field_types import MAX_INT32
+from warrener.formats.json_utils import Json
+from warrener.messages.dispatches import ReportReceipt
+from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
+from warrener.messages.usage_and_progress import (
+    ProgressReport,
+    ProgressSnapshot,
+    TargetJobReport,
+)
+from warrener.model.ids import WorkerName, get_run_shard, qualify_workflow
+from warrener.model.pools import get_worker_pool
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.model.task_states import (
     FILE_REQUEST_ROLES,
     IN_FLIGHT_STATES,
     LEASED_STATES,
@@ -20,16 +27,9 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
-from warrener.db.rows.tasks import AttemptUsageRow, PilotRow, TaskRow
-from warrener.messages.dispatches import ReportReceipt
-from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
-from warrener.messages.usage_and_progress import (
-    ProgressReport,
-    ProgressSnapshot,
-    TargetJobReport,
-)
 from warrener.scheduling.retries import compute_retry_delay
+from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
+from warrener_services.control_plane.db.rows.tasks import AttemptUsageRow, PilotRow, TaskRow
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted

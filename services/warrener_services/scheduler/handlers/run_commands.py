@@ -14,28 +14,28 @@ from typing import Any
 
 from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidStateError, InvalidWorkflowError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import dump_json, parse_json_object
-from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.core.task_states import (
+from warrener.formats.field_types import sanitize_for_storage
+from warrener.formats.json_utils import dump_json, parse_json_object
+from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.run_states import FINAL_RUN_STATES, RunState, RunTransition
+from warrener.model.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     DeferredWaitType,
     TaskState,
     TaskTransition,
 )
-from warrener.db.rows.run_commands import (
+from warrener.workflows.param_layers import merge_params
+from warrener_services.control_plane.configuration.active_policy import describe_max_priority
+from warrener_services.control_plane.db.rows.run_commands import (
     RunCommand,
     get_operator_cancel_detail,
 )
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.messages.submissions import CancelRunsMessage
-from warrener.workflows.param_layers import merge_params
-from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
-from warrener.workflows.scheduling_policy import describe_max_priority
-from warrener_services.control_plane.task_specs import get_approval_fields
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.run_admission import defer_if_slow, get_run_context
+from warrener_services.control_plane.runs.task_specs import get_approval_fields
 from warrener_services.scheduler.handlers.drivers import find_driver, handle_drive
 from warrener_services.scheduler.handlers.turns import interrupt_driver
 from warrener_services.scheduler.lifecycle import admission

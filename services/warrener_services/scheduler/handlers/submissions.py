@@ -19,14 +19,14 @@ from pydantic_core import to_json
 
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
-from warrener.core.ids import RunId, RunIdempotencyKey
-from warrener.core.run_states import RunState, RunTransition
-from warrener.core.timezones import format_timestamp
-from warrener.db.rows.runs import RunRow, build_annotations
+from warrener.formats.timezones import format_timestamp
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
+from warrener.model.ids import RunId, RunIdempotencyKey
+from warrener.model.run_states import RunState, RunTransition
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
-from warrener.workflows.planning.run_admission import SubmissionPlanner, defer_if_slow, get_run_context
+from warrener_services.control_plane.db.rows.runs import RunRow, build_annotations
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, defer_if_slow, get_run_context
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,

@@ -9,13 +9,13 @@ from __future__ import annotations
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import MONITORED_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import MONITORED_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.workflows.spec.params import parse_params, resolve_params
-from warrener_services.control_plane.task_specs import get_approval_fields
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_approval_fields
 from warrener_services.scheduler.dispatch.batches import resend_dispatch
 from warrener_services.scheduler.dispatch.placement_inputs import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from warrener.core.ids import InstanceId, WorkerName
-from warrener.core.task_queues import get_queue_app
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt
 from warrener.messages.reports import AttemptReport, LogChunk
 from warrener.messages.signing import ClaimTokenKey, is_same_token
+from warrener.model.ids import InstanceId, WorkerName
+from warrener.model.task_queues import get_queue_app
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
 
 

@@ -1,13 +1,18 @@
-"""Applies the report of a driver's turn, and cancels a Python workflow. `warrener.sdk.driver` explains the design."""
+"""Applies the report of a driver's turn, and cancels a Python workflow.
+
+`warrener.sdk.workflow_function.driver` explains the design.
+"""
 
 from __future__ import annotations
 
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, get_map_name
-from warrener.core.task_states import (
+from warrener.formats.json_utils import Json, dump_json
+from warrener.messages.reports import AttemptReport
+from warrener.messages.turns import FunctionEnd, NewCall, TurnReport
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES, get_map_name
+from warrener.model.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     DeferredWaitType,
@@ -15,12 +20,10 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.messages.reports import AttemptReport
-from warrener.messages.turns import FunctionEnd, NewCall, TurnReport
 from warrener.scheduling.wait_state import CallState
 from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependencies import start_task
 from warrener_services.scheduler.lifecycle.python import (

@@ -17,9 +17,9 @@ from typing import TypeVar
 from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.errors import ForgedMessageError
-from warrener.core.pools import get_worker_pool, parse_pool_user, qualify_worker
-from warrener.db.rows.pools import PoolDirectory
 from warrener.messages.base import AttemptScopedModel, MessageBody
+from warrener.model.pools import get_worker_pool, parse_pool_user, qualify_worker
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.scheduler.tick.tick import Tick
 
 B = TypeVar("B", bound=MessageBody)

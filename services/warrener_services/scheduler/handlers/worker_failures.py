@@ -30,15 +30,15 @@ from datetime import timedelta
 from itertools import islice
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import InstanceId, TaskRef, WorkerName
-from warrener.core.pools import get_worker_pool
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskTransition
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.rows.workers import WorkerCrashRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.ids import InstanceId, TaskRef, WorkerName
+from warrener.model.pools import get_worker_pool
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import LEASED_STATES, MONITORED_STATES, TaskTransition
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.rows.workers import WorkerCrashRow
+from warrener_services.control_plane.rules.quarantine import SUSPECT_CRASH_COUNT
 from warrener_services.scheduler.handlers.host_restrictions import count_worker_crash
 from warrener_services.scheduler.state.crashes import (
     POISON_CRASH_COUNT,

@@ -30,24 +30,24 @@ from datetime import datetime
 from functools import partial
 from operator import attrgetter
 
-from warrener.core.ids import RunId, get_creation_key
-from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.db.rows.run_commands import RunAuditEntry, RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import RunOrigin, ScheduleRow
-from warrener.events.wait_conditions import (
+from warrener.model.ids import RunId, get_creation_key
+from warrener.model.run_states import FINAL_RUN_STATES, RunState, RunTransition
+from warrener.scheduling.critical_paths import find_downstream
+from warrener.scheduling.limits import check_limit_uses
+from warrener.scheduling.ordering import DEFAULT_PRIORITY
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.schedule import try_load_schedule
+from warrener.workflows.spec.triggers import find_data_references
+from warrener_services.control_plane.db.rows.run_commands import RunAuditEntry, RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import RunOrigin, ScheduleRow
+from warrener_services.control_plane.events.wait_conditions import (
     DatasetCondition,
     RunWindowCondition,
     RunWindowMembers,
     load_conditions,
 )
-from warrener.scheduling.critical_paths import find_downstream
-from warrener.scheduling.limits import check_limit_uses
-from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import format_concurrency_full, get_concurrency_rejection
-from warrener.workflows.spec.schedule import try_load_schedule
-from warrener.workflows.spec.triggers import find_data_references
+from warrener_services.control_plane.runs.run_admission import format_concurrency_full, get_concurrency_rejection
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -9,16 +9,15 @@ from datetime import datetime, timedelta
 from itertools import takewhile
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import HELPER_ROLES, TaskState, TaskTransition, can_transition
-from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.sizes import format_binary_size
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.messages.usage_and_progress import ResourceUsage
-from warrener.scheduling.placement.resources import MIB
+from warrener.model.ids import TaskRef
+from warrener.model.resources import MIB
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_job_queue
+from warrener.model.task_states import HELPER_ROLES, TaskState, TaskTransition, can_transition
 from warrener.scheduling.resource_suggestions import (
     FIRST_MEMORY_BYTES,
     MAX_MEMORY_RETRIES,
@@ -33,7 +32,6 @@ from warrener.scheduling.retries import (
     GrowableResource,
     get_failure_names,
 )
-from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.scheduling.wait_state import DriverState
 from warrener.workflows.planning.plan import get_spec_size_error
@@ -44,8 +42,10 @@ from warrener.workflows.planning.unresolved_spec import (
     replace_memory,
     resolve_spec_once,
 )
-from warrener.workflows.worker_matching import list_pause_selectors
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
+from warrener_services.control_plane.runs.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
 
 # ── The spec of an attempt ──────────────────────────────────────────────────────────────────────────────────

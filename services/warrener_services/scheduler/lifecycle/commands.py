@@ -7,14 +7,14 @@ from functools import partial
 from operator import attrgetter
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId, get_creation_key
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import TaskState, TaskTransition
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId, get_creation_key
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_queues import get_queue_app
+from warrener.model.task_states import TaskState, TaskTransition
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
 from warrener.workflows.scheduling_policy import DEFAULT_CLASS
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.waits import stop_external_job
 from warrener_services.scheduler.tick.tick import Tick
 

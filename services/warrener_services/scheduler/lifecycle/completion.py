@@ -7,12 +7,12 @@ the other `finally` tasks end.
 
 from __future__ import annotations
 
-from warrener.core.ids import TaskRef
-from warrener.core.run_states import RunResultBeforeFinally, compute_interim_result
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
-from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import RunResultBeforeFinally, compute_interim_result
+from warrener.model.task_states import FINAL_TASK_STATES, TaskFlag
+from warrener_services.control_plane.db.rows.run_commands import CANCEL_ALL_DETAIL
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.dependencies import (
     can_handle_failure,
     is_joining,

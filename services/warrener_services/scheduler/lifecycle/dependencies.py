@@ -8,10 +8,10 @@ from datetime import timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
+from warrener.formats.json_utils import dump_json
+from warrener.model.ids import TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import (
     FINAL_TASK_STATES,
     HELPER_ROLES,
     DeferredWaitType,
@@ -21,7 +21,6 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     FAILURE_CONDITIONS,
     ON_EACH,
@@ -38,7 +37,8 @@ from warrener.workflows.planning.unresolved_spec import (
     has_templates,
     resolve_spec,
 )
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import release_throttled_tasks, restore_queue_time
 from warrener_services.scheduler.lifecycle.environments import (

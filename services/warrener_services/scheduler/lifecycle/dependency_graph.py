@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.workflows.layers import DependencyGraph
+from warrener.model.ids import RunId, TaskRef
+from warrener_services.control_plane.runs.layers import DependencyGraph
 from warrener_services.scheduler.tick.tick import Tick
 
 

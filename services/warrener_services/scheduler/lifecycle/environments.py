@@ -16,9 +16,9 @@ from copy import deepcopy
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import (
+from warrener.formats.json_utils import Json
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import (
     FINAL_TASK_STATES,
     LEASED_STATES,
     SkipReason,
@@ -26,8 +26,8 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.stored_spec import StoredSpec
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.attempts import (
     count_memory_retries,
     get_environment_number,

@@ -16,17 +16,12 @@ from typing import Any
 
 from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId, qualify_workflow
-from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState, RunTransition
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.core.timezones import get_next_wall_time
-from warrener.db.base import Transaction
-from warrener.db.rows.map_tasks import MapItemChunkRow
-from warrener.db.rows.run_graphs import TaskGroupingRow, get_revision
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import Json
+from warrener.formats.timezones import get_next_wall_time
+from warrener.model.ids import RunId, qualify_workflow
+from warrener.model.run_states import RunState, RunTransition
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.critical_paths import (
     build_successor_lists,
     compute_upward_ranks,
@@ -35,24 +30,27 @@ from warrener.scheduling.critical_paths import (
 from warrener.scheduling.limits import LimitUse, name_own_rate_limit
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import StoredSpec
-from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import TaskPolicy, parse_policy
-from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, load_active_targets
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan, add_limits
-from warrener.workflows.planning.run_admission import get_run_context
-from warrener.workflows.scheduling_policy import (
-    DEFAULT_POLICY,
-    HIGHEST_PRIORITY,
+from warrener.workflows.scheduling_policy import DEFAULT_POLICY, HIGHEST_PRIORITY, SchedulingPolicy
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig
+from warrener_services.control_plane.configuration.active_policy import (
     ActiveSchedulingPolicy,
-    SchedulingPolicy,
     apply_task_classes,
     limit_priorities,
     load_active_policy,
 )
-from warrener.workflows.target_plans import apply_targets
-from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig
+from warrener_services.control_plane.configuration.active_targets import NO_ACTIVE_TARGETS, load_active_targets
+from warrener_services.control_plane.configuration.target_plans import apply_targets
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow
+from warrener_services.control_plane.db.rows.run_graphs import TaskGroupingRow, get_revision
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
+from warrener_services.control_plane.rules.task_groups import GroupableTask, group_tasks
+from warrener_services.control_plane.runs.run_admission import get_run_context
 from warrener_services.scheduler.state.run_times import (
     DEFAULT_DURATION_S,
     MAX_TASKS_PER_WORKFLOW,
@@ -229,7 +227,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
 def _add_own_rate_limit(run: RunRow, task: TaskPlan) -> SchedulingKey:
     """Return a task's scheduling key with the limit that it shares with the other calls of its function or name."""
     # A workflow function names its calls `fit`, `fit-2` and `fit[0]`.
-    name = re.sub(r"(-\d+)?(\[.*)?$", "", task.name) if task.policy.is_dynamic else task.name
+    name = re.sub(r"-\d+$", "", task.name.partition("[")[0]) if task.policy.is_dynamic else task.name
     subject = task.spec.get("template", task.spec).get("function") if task.kind is TaskKind.CALL else None
     limit = name_own_rate_limit(run.project, subject or f"{run.workflow}.{name}")
     return add_limits(task.scheduling_key, [LimitUse(limit, 1)])

@@ -30,26 +30,31 @@ from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
-from warrener.cache.cache_keys import WorkKey, compute_work_key, match_fingerprint_form, render_cached_spec
-from warrener.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json, is_same_json
-from warrener.core.run_states import RerunMode, RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.rows.cleanups import list_cleanup_calls
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import Json, dump_json, is_same_json
 from warrener.messages.files import parse_task_files
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.run_states import RerunMode, RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import is_pickled_output
 from warrener.sdk.state_encryption import hash_variable
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.source_digests import list_sources
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.cache.cache_keys import (
+    WorkKey,
+    compute_work_key,
+    match_fingerprint_form,
+    render_cached_spec,
+)
+from warrener_services.control_plane.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
+from warrener_services.control_plane.db.rows.cleanups import list_cleanup_calls
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import get_pickle_scope, get_result_ticket

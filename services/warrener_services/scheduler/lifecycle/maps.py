@@ -21,17 +21,13 @@ from typing import Any
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.core.validation_messages import format_name
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.item_chains import ChainStep, is_in_tail
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import format_name
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import FINAL_TASK_STATES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, DependencyVerdict, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
@@ -41,7 +37,6 @@ from warrener.scheduling.maps import (
     parse_map_policy,
 )
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps, build_items
 from warrener.workflows.planning.map_items import (
@@ -68,7 +63,12 @@ from warrener.workflows.planning.unresolved_spec import (
 )
 from warrener.workflows.spec.globs import list_glob_variables
 from warrener.workflows.templates.filters import TemplateError
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.item_chains import ChainStep, is_in_tail
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC, StoredSpec
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph

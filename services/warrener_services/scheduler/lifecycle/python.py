@@ -11,28 +11,35 @@ from functools import lru_cache, partial
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId, get_run_shard
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.core.validation_messages import find_non_json, format_path
-from warrener.db.rows.drivers import DriverProcessRow, HistoryEntryRow, WorkflowStateRow
-from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import DependencyEdge, TaskRow
-from warrener.events.workflow_links import list_run_windows, validate_run_windows
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.validation_messages import find_non_json, format_path
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.files import parse_task_files
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.turns import SHARED_FIELDS
+from warrener.model.ids import RunId, get_run_shard
+from warrener.model.task_kinds import GENERATED_TASK_PREFIX, TaskKind
+from warrener.model.task_states import (
+    FINAL_TASK_STATES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskRole,
+    TaskState,
+    TaskTransition,
+)
 from warrener.scheduling.drivers import get_driver_memory_mib
 from warrener.scheduling.wait_state import DriverState
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan, get_spec_size_error
-from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener_services.control_plane.db.rows.drivers import DriverProcessRow, HistoryEntryRow, WorkflowStateRow
+from warrener_services.control_plane.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import DependencyEdge, TaskRow
+from warrener_services.control_plane.events.workflow_links import list_run_windows, validate_run_windows
+from warrener_services.control_plane.runs.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.admission import check_limits
 from warrener_services.scheduler.lifecycle.expansion import build_task_row
 from warrener_services.scheduler.state.run_times import get_planned_duration_s
@@ -41,7 +48,8 @@ from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_
 from warrener_services.scheduler.tick.tick import Tick
 
 # ── The history ─────────────────────────────────────────────────────────────────────────────────────────────
-# Keeps the history of a Python workflow's run, and wakes its driver. `warrener.sdk.driver` explains the design.
+# Keeps the history of a Python workflow's run, and wakes its driver. `warrener.sdk.workflow_function.driver` explains
+# the design.
 #
 # The driver is the run's first task. It is deferred between its turns, and its `DriverState` says how long the history
 # is, how much of it the driver's worker has, and how many calls must end before the next turn.

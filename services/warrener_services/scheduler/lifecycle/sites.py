@@ -16,16 +16,16 @@ from collections.abc import Collection
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import WorkerName
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import SITE_BOUND_KINDS, TaskKind
-from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
-from warrener.core.task_states import FILE_REQUEST_ROLES, IN_FLIGHT_STATES, TaskState
-from warrener.db.rows.run_commands import RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
 from warrener.messages.reports import AttemptReport
+from warrener.model.ids import WorkerName
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import SITE_BOUND_KINDS, TaskKind
+from warrener.model.task_queues import SITE_BOUND_QUEUES, TaskQueue
+from warrener.model.task_states import FILE_REQUEST_ROLES, IN_FLIGHT_STATES, TaskState
+from warrener_services.control_plane.db.rows.run_commands import RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick

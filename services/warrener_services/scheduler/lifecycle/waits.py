@@ -10,22 +10,32 @@ from datetime import timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef, new_token
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
-from warrener.core.timezones import SECOND
-from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name, split_data_path
-from warrener.events.wait_conditions import CallbackCondition, Condition, ExternalJob, dump_conditions
+from warrener.formats.json_utils import Json, dump_json
+from warrener.formats.timezones import SECOND
+from warrener.model.ids import TaskRef, new_token
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_queue_app
+from warrener.model.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.scheduling.wait_state import CacheHit, LastAwaitRecord
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context
 from warrener.workflows.spec.external_jobs import TOKEN_ARGUMENT
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.events import ANY_KEY, EventProcessorInboxType
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.topics import (
+    compute_short_digest,
+    format_task_key,
+    format_wait_name,
+    split_data_path,
+)
+from warrener_services.control_plane.events.wait_conditions import (
+    CallbackCondition,
+    Condition,
+    ExternalJob,
+    dump_conditions,
+)
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.events.data_templates import (
     describe_conditions,
     render_announcement,

@@ -27,16 +27,16 @@ import structlog
 
 from warrener.core.clock import Clock
 from warrener.core.errors import FencedError, UnavailableError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import RunId, TaskRef, is_run_id
-from warrener.db.base import Store, Transaction
-from warrener.db.change_writer import split_by_run
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.events import TaskWakeupRow
-from warrener.db.rows.run_commands import NewRunCommand, RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import ScheduleRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import sanitize_for_storage
+from warrener.model.ids import RunId, TaskRef, is_run_id
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.change_writer import split_by_run
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.events import TaskWakeupRow
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand, RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import ScheduleRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.tick.alerts import build_run_aborted_alert, build_schedule_error_alert
 
 log = structlog.get_logger(__name__)

@@ -12,9 +12,6 @@ from warrener.broker.base import Broker
 from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
-from warrener.core.ids import new_token
-from warrener.core.task_queues import TaskQueue
-from warrener.db.base import Store
 from warrener.external.base import validate_output
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.sensors import (
@@ -24,8 +21,11 @@ from warrener.messages.sensors import (
     SensorCheckResponse,
     SensorResult,
 )
+from warrener.model.ids import new_token
+from warrener.model.task_queues import TaskQueue
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import build_hint_message
+from warrener_services.control_plane.db.base import Store
 from warrener_services.control_plane.worker_requests import request_reply
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine

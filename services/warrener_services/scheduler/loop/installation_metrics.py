@@ -19,12 +19,12 @@ import structlog
 
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import WarrenerError, describe_error
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
+from warrener.model.alerts import ALERT_KIND_INFO, Severity
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.runtime.metrics import OTHER_LABEL, Metric, Sample
-from warrener.scheduling.alerts import ALERT_KIND_INFO, Severity
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 
 log = structlog.get_logger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import structlog
 
 from warrener.core.clock import Clock
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.loop.planning_process import PlanningRunner

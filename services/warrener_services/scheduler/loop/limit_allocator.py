@@ -32,10 +32,10 @@ from functools import partial
 
 from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
-from warrener.core.durations import MAX_DURATION
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage
+from warrener.formats.durations import MAX_DURATION
 from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, get_limit_maximum
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.limits import TokenBucketRow, compute_limit_usage
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
 from warrener_services.scheduler.state.polling import IDLE_POLL_INTERVAL

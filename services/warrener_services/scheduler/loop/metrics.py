@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterator
 
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_queues import SITE_BOUND_QUEUES, remove_account
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.model.run_states import FINAL_RUN_STATES
+from warrener.model.task_queues import SITE_BOUND_QUEUES, remove_account
+from warrener.model.task_states import FINAL_TASK_STATES
 from warrener.runtime.metrics import Histogram, LabelLimiter, Metric, Sample
 from warrener_services.scheduler.tick.activity import AttemptEnding, TickActivity
 

@@ -11,10 +11,10 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from typing import Protocol
 
 from warrener.core.errors import FencedError, StoreUnavailableError, UnavailableError, describe_error
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.store import open_store
-from warrener.runtime.subprocesses import kill_and_wait
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.store import open_store
+from warrener_services.control_plane.subprocesses import kill_and_wait
 from warrener_services.scheduler.state.runs import ExpansionChunk, PlanningAbortedError
 
 _LENGTH_BYTES = 4

@@ -17,8 +17,8 @@ from warrener.broker.topology import get_heartbeat_queue, get_rejected_queue, ge
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerUnavailableError
-from warrener.db.rows.pools import PoolDirectory
 from warrener.runtime.messaging import consume_forever
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
 from warrener_services.scheduler.loop.worker_requests import WorkerRequestHandler

@@ -21,11 +21,11 @@ from pydantic import ValidationError
 from warrener.config.dynamic import apply_overrides
 from warrener.config.settings import SchedulerSettings
 from warrener.core.clock import Clock
-from warrener.core.durations import MAX_DURATION
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.configuration import get_setting_values
-from warrener.db.rows.retention import DIGEST_CACHE_TTL, ExpiredRow
-from warrener.db.rows.schedules import COMPACT_AFTER
+from warrener.formats.durations import MAX_DURATION
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.configuration import get_setting_values
+from warrener_services.control_plane.db.rows.retention import DIGEST_CACHE_TTL, ExpiredRow
+from warrener_services.control_plane.db.rows.schedules import COMPACT_AFTER
 
 log = structlog.get_logger(__name__)
 

@@ -37,17 +37,17 @@ from warrener.core.errors import (
     describe_error,
     flatten_exceptions,
 )
-from warrener.core.ids import new_token
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import BrokerMessageChanges, ChangeSet
-from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
-from warrener.db.rows.workers import WORKER_TABLE_SHARD
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.model.ids import new_token
 from warrener.runtime.messaging import build_hint_message, consume_forever, decode_deliveries
 from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import BrokerMessageChanges, ChangeSet
+from warrener_services.control_plane.db.rows.events import EVENT_PROCESSOR_SHARD
+from warrener_services.control_plane.db.rows.workers import WORKER_TABLE_SHARD
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point

@@ -2,9 +2,9 @@
 
 Each scheduler increments a heartbeat counter in its own row of the `schedulers` table, and is a live member while that
 counter changes. Rendezvous hashing over the live members decides which scheduler should lead each shard
-(`warrener.scheduling.fleet.shard_assignment`). The shard's row records the actual leader. A scheduler acquires its
-assigned shards once they are free, and releases those that are assigned to others. Shards therefore move as schedulers
-start and stop.
+(`warrener_services.scheduler.loop.shard_assignment`). The shard's row records the actual leader. A scheduler acquires
+its assigned shards once they are free, and releases those that are assigned to others. Shards therefore move as
+schedulers start and stop.
 
 Clocks are never compared between hosts. A heartbeat has expired when its counter has not changed for a whole lease, as
 measured by the observer's clock. A scheduler with an expired heartbeat is no longer a member, and its shards are free.
@@ -26,10 +26,10 @@ import structlog
 
 from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.errors import FencedError
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
-from warrener.scheduling.fleet.shard_assignment import get_assigned_shards
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
+from warrener_services.scheduler.loop.shard_assignment import get_assigned_shards
 
 K = TypeVar("K", bound=Hashable)
 

@@ -29,12 +29,12 @@ from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import Decision
 from opentelemetry.trace import NonRecordingSpan, Span, SpanContext, StatusCode, TraceFlags, set_span_in_context
 
-from warrener.core.ids import AttemptRef, RunId
-from warrener.core.redaction import redact_for_sharing
-from warrener.core.run_states import RunState
-from warrener.core.task_queues import remove_account
-from warrener.core.trace_ids import compute_attempt_span_id, compute_run_span_id, compute_trace_id
-from warrener.db.tables import to_microseconds
+from warrener.formats.redaction import redact_for_sharing
+from warrener.model.ids import AttemptRef, RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_queues import remove_account
+from warrener.model.trace_ids import compute_attempt_span_id, compute_run_span_id, compute_trace_id
+from warrener_services.control_plane.db.tables import to_microseconds
 from warrener_services.scheduler.tick.activity import AttemptEnding, EndedAttempt, EndedRun, TickActivity
 
 log = structlog.get_logger(__name__)

@@ -30,9 +30,9 @@ from warrener.core.errors import (
     UnavailableError,
     describe_error,
 )
-from warrener.core.ids import RunId
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers.message_decoding import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point

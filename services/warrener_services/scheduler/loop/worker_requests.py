@@ -17,10 +17,10 @@ from warrener.broker.base import Broker, BrokerDelivery, QueueDeclaration
 from warrener.broker.topology import get_dispatch_queue, get_inbox_queue
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError, UnavailableError
-from warrener.core.ids import new_token
-from warrener.core.task_queues import get_kind_queues, get_worker_queue
 from warrener.messages.base import MessageBody, decode
 from warrener.messages.heartbeats import QueueRequest, QueuesDeclared
+from warrener.model.ids import new_token
+from warrener.model.task_queues import get_kind_queues, get_worker_queue
 from warrener.runtime.messaging import build_inbox_message
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.handlers.worker_authentication import check_worker_name

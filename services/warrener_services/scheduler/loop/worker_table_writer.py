@@ -15,9 +15,9 @@ import structlog
 
 from warrener.core.clock import Clock
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import InstanceId, WorkerName
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
+from warrener.model.ids import InstanceId, WorkerName
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener_services.scheduler.engine import SchedulerEngine
 
 log = structlog.get_logger(__name__)

@@ -6,17 +6,17 @@ from datetime import datetime
 from functools import partial
 from zoneinfo import ZoneInfo
 
-from warrener.core.timezones import format_timestamp, get_timezone
-from warrener.db.rows.schedules import (
+from warrener.formats.timezones import format_timestamp, get_timezone
+from warrener.model.alerts import Alert, AlertKind
+from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceSkipReason, Schedule
+from warrener.workflows.spec.schedule import try_load_schedule
+from warrener_services.control_plane.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     ScheduleOccurrenceRow,
     ScheduleRow,
     WorkflowDeploymentRow,
     new_occurrence,
 )
-from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceSkipReason, Schedule
-from warrener.workflows.spec.schedule import try_load_schedule
 from warrener_services.scheduler.lifecycle.admission import cancel_superseded_runs, check_quota
 from warrener_services.scheduler.schedules.occurrences import (
     MAX_PER_SCHEDULE,

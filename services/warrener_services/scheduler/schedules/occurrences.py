@@ -10,11 +10,15 @@ from datetime import datetime, timedelta
 
 from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import qualify_workflow
-from warrener.core.timezones import format_timestamp
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import (
+from warrener.formats.field_types import sanitize_for_storage
+from warrener.formats.timezones import format_timestamp
+from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import qualify_workflow
+from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.schedule import render_schedule_params
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
@@ -22,11 +26,7 @@ from warrener.db.rows.schedules import (
     WorkflowDeploymentRow,
     get_schedule_shard,
 )
-from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedule
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
-from warrener.workflows.spec.schedule import render_schedule_params
+from warrener_services.control_plane.runs.run_admission import SubmissionPlanner, get_owner_rejection
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
 from warrener_services.scheduler.lifecycle.admission import RunSlotsByOrigin
 from warrener_services.scheduler.tick.tick import Tick

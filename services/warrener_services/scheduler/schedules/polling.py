@@ -14,12 +14,12 @@ from datetime import datetime, timedelta
 from itertools import chain, zip_longest
 from operator import attrgetter
 
-from warrener.core.ids import get_creation_key
-from warrener.core.run_states import RunState
-from warrener.db.rows.run_commands import RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import ScheduleRow, get_schedule_shard
+from warrener.model.ids import get_creation_key
+from warrener.model.run_states import RunState
 from warrener.workflows.spec.schedule import load_schedule
+from warrener_services.control_plane.db.rows.run_commands import RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import ScheduleRow, get_schedule_shard
 from warrener_services.scheduler.handlers.run_commands import handle_command
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
 from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, close_removed_schedule

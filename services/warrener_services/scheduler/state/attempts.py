@@ -11,18 +11,18 @@ from typing import NamedTuple
 from cachetools import FIFOCache
 
 from warrener.core.clock import MAX_CLOCK_SKEW
-from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.pools import PoolQueue
-from warrener.core.task_states import LEASED_STATES, TaskState, WaitReason
-from warrener.db.rows.logs_and_messages import StaleReportRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, ResourceSuggestionRow, TaskRow
 from warrener.messages.reports import AttemptReport, ReportBatch
 from warrener.messages.usage_and_progress import ProgressSnapshot
-from warrener.scheduling.dispatch_credit import smooth_rate
+from warrener.model.ids import AttemptRef, RunId, TaskRef
+from warrener.model.pools import PoolQueue
+from warrener.model.resources import NO_RESOURCES, ResourceVector
+from warrener.model.task_states import LEASED_STATES, TaskState, WaitReason
 from warrener.scheduling.ordering import QueueTimeAssigner
 from warrener.scheduling.placement.greedy_placement import ExpectedWorkerVacancy
-from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
+from warrener_services.control_plane.db.rows.logs_and_messages import StaleReportRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate, ResourceSuggestionRow, TaskRow
 from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.state.dispatch_credit import smooth_rate
 from warrener_services.scheduler.state.run_times import TaskEndTimeTracker
 
 MAX_STALE_REPORTS = 20

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from warrener.core.ids import InstanceId, TaskRef
-from warrener.core.pools import get_worker_pool
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Transaction
-from warrener.db.changes import WorkerFailureChanges
-from warrener.db.rows.tasks import TaskRow
-from warrener.db.rows.workers import WorkerCrashRow
-from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
+from warrener.model.ids import InstanceId, TaskRef
+from warrener.model.pools import get_worker_pool
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import WorkerFailureChanges
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.rows.workers import WorkerCrashRow
+from warrener_services.control_plane.rules.quarantine import SUSPECT_CRASH_COUNT
 
 POISON_CRASH_COUNT = 3
 """The number of worker crashes after which a task is poison."""

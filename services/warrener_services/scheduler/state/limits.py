@@ -9,11 +9,8 @@ from datetime import datetime, timedelta
 from heapq import nsmallest
 from typing import NamedTuple
 
-from warrener.core.ids import TaskRef
-from warrener.db.base import Transaction
-from warrener.db.changes import LimitUsageChanges
-from warrener.db.rows.limits import RetainedLimitUnitsRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import TaskRef
+from warrener.model.resources import ONE_SLOT
 from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
     MAX_LIMIT_VALUE,
@@ -26,8 +23,11 @@ from warrener.scheduling.limits import (
     is_own_rate_limit,
     parse_rate,
 )
-from warrener.scheduling.placement.resources import ONE_SLOT
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import LimitUsageChanges
+from warrener_services.control_plane.db.rows.limits import RetainedLimitUnitsRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BlockCondition
 
 TOKEN_TTL = timedelta(seconds=2)

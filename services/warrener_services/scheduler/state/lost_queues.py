@@ -17,11 +17,11 @@ from itertools import islice
 import structlog
 
 from warrener.broker.topology import get_dispatch_queue, get_report_queue
-from warrener.core import task_queues
-from warrener.core.ids import TaskRef
-from warrener.core.pools import split_name
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
+from warrener.model import task_queues
+from warrener.model.ids import TaskRef
+from warrener.model.pools import split_name
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 log = structlog.get_logger(__name__)
 

@@ -6,16 +6,16 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.db.base import Transaction
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.item_chains import ChainStep
+from warrener.model.ids import RunId, TaskRef
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps
 from warrener.workflows.planning.map_items import ItemChunk, MapItem
 from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.item_chains import ChainStep
 
 
 @dataclass(frozen=True, slots=True)

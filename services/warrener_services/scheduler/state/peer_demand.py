@@ -15,10 +15,10 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.pools import PoolQueue
 from warrener.messages.control import QueueDemand, SchedulerDemand
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.scheduling.dispatch_credit import UnreservedSlotShare, divide_slots, weight_demands
+from warrener.model.pools import PoolQueue
+from warrener_services.scheduler.state.dispatch_credit import UnreservedSlotShare, divide_slots, weight_demands
 
 PUBLISH_INTERVAL = timedelta(milliseconds=500)
 MIN_PUBLISH_INTERVAL = timedelta(milliseconds=200)

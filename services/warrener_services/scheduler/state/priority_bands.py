@@ -17,11 +17,11 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
-from warrener.core.ids import TaskRef
-from warrener.core.task_states import WaitReason
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import TaskRef
+from warrener.model.task_states import WaitReason
 from warrener.scheduling.ordering import TaskSortKey, get_share_weight
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 WINDOW_CAPACITY = 2_000
 

@@ -14,20 +14,20 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import chain, islice
 
-from warrener.core.ids import TaskRef
-from warrener.core.pools import PoolQueue
-from warrener.core.task_queues import TaskQueue
-from warrener.db.base import Transaction
-from warrener.db.changes import LimitUsageChanges
-from warrener.db.rows.alerts import AlertFilter
-from warrener.db.rows.limits import FairShareUsageRow
-from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueWait
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import TaskRef
+from warrener.model.pools import PoolQueue
+from warrener.model.task_queues import TaskQueue
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.scheduling_policy import FairShareSpec
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import LimitUsageChanges
+from warrener_services.control_plane.db.rows.alerts import AlertFilter
+from warrener_services.control_plane.db.rows.limits import FairShareUsageRow
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,

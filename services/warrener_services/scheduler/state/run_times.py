@@ -17,13 +17,13 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import islice
 
-from warrener.core.ids import TaskRef, qualify_workflow
-from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskDurationRow, TaskRow
+from warrener.model.ids import TaskRef, qualify_workflow
 from warrener.scheduling.critical_paths import compute_upward_ranks
-from warrener.scheduling.dispatch_credit import FREE_SOON_WINDOW
 from warrener.scheduling.placement.greedy_placement import DEFAULT_SPREAD, estimate_p95_duration_s
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.tasks import TaskDurationRow, TaskRow
+from warrener_services.scheduler.state.dispatch_credit import FREE_SOON_WINDOW
 
 MIN_RUN_TIME_S = 0.01
 """Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""

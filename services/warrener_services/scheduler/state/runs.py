@@ -14,20 +14,20 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.site_location import SiteLocation
-from warrener.db.base import Transaction
-from warrener.db.rows.map_tasks import MapItemChunkRow
-from warrener.db.rows.retention import DIGEST_CACHE_TTL
-from warrener.db.rows.run_graphs import TaskGroupingRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.messages.submissions import SubmissionResult
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.site_location import SiteLocation
 from warrener.scheduling.placement.costs import AttributeValue
-from warrener.scheduling.run_throttle import RunThrottle
 from warrener.scheduling.wait_state import ExaminedInputs
-from warrener.workflows.layers import DependencyGraph
-from warrener.workflows.quotas import RunQuotaTracker
+from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow
+from warrener_services.control_plane.db.rows.retention import DIGEST_CACHE_TTL
+from warrener_services.control_plane.db.rows.run_graphs import TaskGroupingRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import DependencyEdge, TaskRow
+from warrener_services.control_plane.rules.run_throttle import RunThrottle
+from warrener_services.control_plane.runs.layers import DependencyGraph
 
 MAX_CACHED_RUNS = 2_000
 """The maximum number of run rows cached in memory."""

@@ -20,19 +20,19 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.pools import PoolQueue
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.core.timezones import SECOND
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, TaskChanges
-from warrener.db.rows.drivers import DriverProcessRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.journal import SubscriptionFilter, parse_event_filter
-from warrener.scheduling.circuits import Circuit
-from warrener.workflows.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig
-from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.formats.field_types import MAX_INT32
+from warrener.formats.timezones import SECOND
+from warrener.model.ids import AttemptRef, RunId, TaskRef
+from warrener.model.pools import PoolQueue
+from warrener.model.task_states import IN_FLIGHT_STATES, TaskState
+from warrener_services.control_plane.configuration.active_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener_services.control_plane.configuration.active_targets import NO_ACTIVE_TARGETS, ActiveTargetsConfig
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, TaskChanges
+from warrener_services.control_plane.db.rows.drivers import DriverProcessRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.journal import SubscriptionFilter, parse_event_filter
+from warrener_services.control_plane.rules.circuits import Circuit
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask

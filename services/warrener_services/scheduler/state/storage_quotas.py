@@ -11,8 +11,8 @@ from typing import Literal
 
 from cachetools import LRUCache
 
-from warrener.core.ids import AttemptRef
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogChunk
+from warrener.model.ids import AttemptRef
 
 StoredItem = Literal["alert", "dead letter", "stale report", "log character"]
 

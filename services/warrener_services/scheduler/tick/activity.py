@@ -13,10 +13,10 @@ from datetime import datetime
 from enum import StrEnum
 
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import RunState
-from warrener.core.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskState, TaskTransition
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.run_states import RunState
+from warrener.model.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskState, TaskTransition
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 
 class AttemptEnding(StrEnum):

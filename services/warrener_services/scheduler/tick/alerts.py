@@ -10,14 +10,14 @@ from datetime import timedelta
 from shlex import quote
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskFlag, TaskState
-from warrener.db.queries.run_aborts import AbortedRun
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.alerts import CAUSE_EXPLANATIONS, Alert, AlertKind
+from warrener.model.alerts import CAUSE_EXPLANATIONS, Alert, AlertKind
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskFlag, TaskState
+from warrener_services.control_plane.db.queries.run_aborts import AbortedRun
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 
 _ALERT_KIND_BY_STATE = {TaskState.FAILED: AlertKind.TASK_FAILED, TaskState.EXPIRED: AlertKind.START_TIMEOUT}
 

@@ -6,14 +6,19 @@ import json
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.db.base import Transaction
-from warrener.db.changes import AttemptChanges
-from warrener.db.rows.logs_and_messages import LogChunkRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow, ResourceSuggestionRow
+from warrener.formats.json_utils import Json
 from warrener.messages.files import TaskFiles
+from warrener.model.ids import AttemptRef, RunId, TaskRef
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import AttemptChanges
+from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow
+from warrener_services.control_plane.db.rows.tasks import (
+    AttemptUsageRow,
+    EndedAttemptRow,
+    PilotRow,
+    ResourceSuggestionRow,
+)
 from warrener_services.scheduler.state.crashes import PoolInstance
 
 MAX_PILOTS = 1_000

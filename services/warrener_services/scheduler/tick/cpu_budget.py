@@ -21,9 +21,9 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuTimeLimit
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.runs import RunExclusionFilter
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.runs import RunExclusionFilter
 from warrener_services.scheduler.state.scheduler_state import CpuShare, SchedulerCpuUsage
 
 SHARE_S = 0.05

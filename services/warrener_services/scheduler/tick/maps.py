@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from warrener.core.ids import TaskRef
-from warrener.db.base import Transaction
-from warrener.db.changes import MapTaskChanges
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import TaskRef
 from warrener.scheduling.joins import EdgeCondition
 from warrener.workflows.planning.map_items import MapItem, parse_item_chunk
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import MapTaskChanges
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.maps import ActiveMaps
 
 _MAX_RECENT_ROWS = 10_000

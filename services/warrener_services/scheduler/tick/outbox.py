@@ -20,12 +20,7 @@ import structlog
 from warrener.broker.base import MAX_BODY_BYTES, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, INBOX_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
-from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, WorkerName, get_run_shard, new_token
-from warrener.core.pools import get_worker_pool, qualify_name
-from warrener.core.task_states import FILE_REQUEST_ROLES, SkipReason, TaskState, TaskTransition
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.messages.base import MAX_REPLY_ITEMS, AttemptScopedModel, MessageBody, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import (
@@ -41,7 +36,12 @@ from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import ClaimBatch, ReportBatch
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, SubmissionResult, SubmitReply
+from warrener.model.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, WorkerName, get_run_shard, new_token
+from warrener.model.pools import get_worker_pool, qualify_name
+from warrener.model.task_states import FILE_REQUEST_ROLES, SkipReason, TaskState, TaskTransition
 from warrener.runtime.messaging import build_hint_message, build_inbox_message
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.config import SchedulerConfig
 
 log = structlog.get_logger(__name__)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Transaction
-from warrener.workflows.active_targets import load_active_targets
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.plan import RunPlan
-from warrener.workflows.scheduling_policy import apply_task_classes, limit_priorities
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import TargetsConfig
+from warrener_services.control_plane.configuration.active_policy import apply_task_classes, limit_priorities
+from warrener_services.control_plane.configuration.active_targets import load_active_targets
+from warrener_services.control_plane.configuration.target_plans import apply_targets
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 

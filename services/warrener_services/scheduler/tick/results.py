@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from warrener.core.ids import TaskRef
-from warrener.db.base import Transaction
-from warrener.db.changes import ResultCacheChanges
-from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
 from warrener.messages.files import MAX_KNOWN_INPUTS
+from warrener.model.ids import TaskRef
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ResultCacheChanges
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow, ResultUse
 
 _MAX_WORK_ENTRIES = MAX_KNOWN_INPUTS + 2
 """The lease of the task that asks must not hide the one entry too many."""

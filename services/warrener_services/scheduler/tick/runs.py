@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
 
-from warrener.core.ids import RunId, RunIdempotencyKey
-from warrener.core.run_states import (
+from warrener.model.ids import RunId, RunIdempotencyKey
+from warrener.model.run_states import (
     COUNTS_AS_CANCELLED,
     FINAL_RUN_STATES,
     RunState,
@@ -15,13 +15,13 @@ from warrener.core.run_states import (
     apply_run_transition,
     choose_final_transition,
 )
-from warrener.core.task_states import TaskState
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.run_admission import build_definition_row
 from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.activity import TickActivity, get_run_start

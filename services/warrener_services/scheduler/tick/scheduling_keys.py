@@ -5,16 +5,16 @@ from __future__ import annotations
 import hashlib
 from functools import lru_cache
 
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import SITE_BOUND_QUEUES
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.resources import ONE_SLOT, ResourceVector, get_required_resources
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import SITE_BOUND_QUEUES
 from warrener.scheduling.drivers import get_driver_memory_mib
-from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.quarantine import SUSPECT_CRASH_COUNT
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 

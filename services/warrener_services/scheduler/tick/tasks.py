@@ -6,21 +6,21 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.task_states import (
+from warrener.formats.json_utils import Json
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import (
     TaskFlag,
     TaskState,
     TaskTransition,
     can_transition,
 )
-from warrener.db.base import Transaction
-from warrener.db.changes import TaskChanges
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.wait_state import LastAwaitRecord
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import TaskChanges
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 
-from warrener.core.ids import RunId
-from warrener.db.base import Transaction
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow, is_active
+from warrener.model.ids import RunId
 from warrener.scheduling.maps import MIN_ACTIVE_ITEMS
-from warrener.scheduling.run_throttle import RunThrottle
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow, is_active
+from warrener_services.control_plane.rules.run_throttle import RunThrottle
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.runs import TickRuns
 from warrener_services.scheduler.tick.tasks import TickTasks

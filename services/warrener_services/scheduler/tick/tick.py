@@ -16,9 +16,11 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId, WorkerName, get_run_shard
-from warrener.core.pools import DEFAULT_POOL, get_pool_queue
-from warrener.core.task_states import (
+from warrener.messages.files import parse_task_files
+from warrener.model.alerts import Alert
+from warrener.model.ids import RunId, WorkerName, get_run_shard
+from warrener.model.pools import DEFAULT_POOL, get_pool_queue
+from warrener.model.task_states import (
     BUILD_ROLES,
     FILE_REQUEST_ROLES,
     FINAL_TASK_STATES,
@@ -28,21 +30,19 @@ from warrener.core.task_states import (
     TaskTransition,
     apply_transition,
 )
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.drivers import DriverProcessRow
-from warrener.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand, RunAuditEntry, RunCommand
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow, is_active
-from warrener.events.topics import format_task_key
-from warrener.messages.files import parse_task_files
-from warrener.scheduling.alerts import Alert
-from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import ARRIVAL_WINDOW, get_aged_level, get_initial_level
-from warrener.workflows.planning.task_results import load_task_results
 from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.drivers import DriverProcessRow
+from warrener_services.control_plane.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand, RunAuditEntry, RunCommand
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow, is_active
+from warrener_services.control_plane.events.topics import format_task_key
+from warrener_services.control_plane.rules.quarantine import HostQuarantine
+from warrener_services.control_plane.runs.task_results import load_task_results
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.storage_quotas import StoredItem

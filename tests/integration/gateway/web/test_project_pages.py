@@ -14,7 +14,7 @@ from tests.support.crawler import Visit, crawl
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
-from warrener.db.store import open_store
+from warrener_services.control_plane.db.store import open_store
 
 ROLES = {
     "vic": {"north": "viewer"},

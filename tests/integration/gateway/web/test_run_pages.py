@@ -32,11 +32,11 @@ from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, start_ui_server
 from warrener.api.links import build_task_path
 from warrener.api.runs import RunCommandResponse
-from warrener.db.changes import AttemptChanges, ChangeSet
-from warrener.db.queries.run_graphs import RunGraphQueries
-from warrener.db.rows.tasks import PilotRow
-from warrener.db.store import open_store
 from warrener_services.cli.__main__ import app
+from warrener_services.control_plane.db.changes import AttemptChanges, ChangeSet
+from warrener_services.control_plane.db.queries.run_graphs import RunGraphQueries
+from warrener_services.control_plane.db.rows.tasks import PilotRow
+from warrener_services.control_plane.db.store import open_store
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.web.pages import run as run_page
 

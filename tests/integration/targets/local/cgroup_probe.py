@@ -13,7 +13,7 @@ import tempfile
 from dataclasses import asdict
 from pathlib import Path
 
-from warrener.core.ids import AttemptRef, RunId
+from warrener.model.ids import AttemptRef, RunId
 from warrener.targets import local
 from warrener.targets.base import Job, JobActive, JobResources
 from warrener.targets.cgroups import CgroupManager, find_cgroups

@@ -16,7 +16,7 @@ from tests.support.attempts import (
     read_text_or_empty,
 )
 from tests.support.waiting import wait_until
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
 

@@ -12,7 +12,7 @@ from tests.contract.suites.targets import REF, read_output, shell, start_job, wa
 from tests.support.attempts import get_runner_pid, is_alive
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets import local, runner_pool
 
 NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.contract.suites.targets import ENV, REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import get_runner_pid, is_alive, leave_unstarted_attempt, read_text_or_empty
 from tests.support.waiting import wait_until
-from warrener.core.ids import AttemptRef
+from warrener.model.ids import AttemptRef
 from warrener.targets import attempt_dir, local
 from warrener.targets.base import Job, JobActive
 from warrener.targets.local import LocalTarget

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from warrener.core.ids import is_valid_name
 from warrener.core.system.processes import ProcessStatus
+from warrener.model.ids import is_valid_name
 from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 

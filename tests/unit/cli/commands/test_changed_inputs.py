@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from warrener.core.task_states import TaskRole, TaskState
+from warrener.model.task_states import TaskRole, TaskState
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.formatting.runs import suggest_next_commands
 from warrener_services.cli.input_parsing import read_params

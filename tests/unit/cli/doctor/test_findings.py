@@ -11,10 +11,10 @@ from warrener.api.admin import GatewayHealthView
 from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, QueueDiagnostics
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding
 from warrener.core.errors import BrokerUnavailableError
-from warrener.db.inspection import StoreDiagnostics
 from warrener.membership.base import GossipMember, MemberStatus
 from warrener.targets.cgroups import CgroupManager
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership
+from warrener_services.control_plane.db.inspection import StoreDiagnostics
 
 BROKER = BrokerDiagnostics("rabbit:5672", "RabbitMQ", "3.10.8", 5, 0.002, "", (), {}, "")
 STORE = StoreDiagnostics("PostgreSQL", "15.18", 5, 5, {"fsync": "on", "synchronous_commit": "on"}, 0.0)

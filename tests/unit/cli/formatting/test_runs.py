@@ -10,9 +10,9 @@ import pytest
 from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.runs import AuditEntryView, RunDetailView, RunProgressView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskView
-from warrener.core.task_states import TaskRole, TaskState
-from warrener.sdk.serialization import Encoder
+from warrener.model.task_states import TaskRole, TaskState
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.values.serialization import Encoder
 from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run, print_task
 from warrener_services.cli.run_reader import JsonView
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.control_characters import strip_control_characters
-from warrener.core.durations import format_duration
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.durations import format_duration
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_table
 
 

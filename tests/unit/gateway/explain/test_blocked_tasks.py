@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import NotFoundError
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener_services.cli.commands.runs import _print_runs
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.runs import explain_run

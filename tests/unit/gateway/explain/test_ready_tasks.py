@@ -12,12 +12,12 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import SchedulerHarness, call, job, make_job_worker
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState, WaitReason
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.scheduling_keys import compute_scheduling_key_digest
 from warrener.messages.control import DEMAND_TTL_S, QueueWait, SchedulerDemand
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState, WaitReason
 from warrener.scheduling.limits import StartRateLimit
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
+from warrener_services.control_plane.db.scheduling_keys import compute_scheduling_key_digest
 from warrener_services.gateway.explain import ready_tasks
 from warrener_services.scheduler.dispatch import queue_waits
 

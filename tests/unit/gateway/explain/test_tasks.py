@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from warrener.api.admin import WorkerView
-from warrener.core.ids import RunId, WorkerName
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import EndedAttemptRow, TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
+from warrener.model.ids import RunId, WorkerName
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import EndedAttemptRow, TaskRow
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener_services.gateway.explain.blocked_tasks import RunExplanationContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
 

@@ -11,9 +11,9 @@ from tests.support.scheduler_harness import call
 from warrener.api.overview import OverviewView
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import InvalidRequestError
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.db.rows.workers import WorkerRow
+from warrener_services.control_plane.db.changes import ChangeSet
+from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 from warrener_services.gateway.queries import overview
 
 

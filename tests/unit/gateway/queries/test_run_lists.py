@@ -13,8 +13,8 @@ from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.api.runs import RunPage
 from warrener.api.tasks import WaitReasonView
 from warrener.client.requests import HttpRequest
-from warrener.db.queries import runs
 from warrener.messages.heartbeats import HostAttributes
+from warrener_services.control_plane.db.queries import runs
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
 

@@ -9,10 +9,10 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, job
 from warrener.api.descriptions.pilots import format_pilot, format_pilot_totals, is_short_job
-from warrener.core.task_kinds import TaskKind
-from warrener.local.run_progress.task_display import get_display_state
+from warrener.api.descriptions.task_display import get_display_state
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.usage_and_progress import PilotReport, ProgressReport, TargetJobReport
+from warrener.model.task_kinds import TaskKind
 from warrener_services.cli.formatting.runs import print_run, print_task
 from warrener_services.scheduler.tick import attempts
 

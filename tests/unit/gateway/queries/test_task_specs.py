@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.core.errors import FailureCause, NotFoundError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import RunId, TaskRef
 from warrener_services.gateway.queries.tasks import get_attempt_spec
 
 

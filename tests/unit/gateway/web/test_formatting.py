@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.api.runs import AuditEntryView, RunDetailView
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.charts import common as charts
 from warrener_services.gateway.web.pages.run import list_overrides

@@ -16,11 +16,11 @@ import pytest
 from openpyxl import Workbook
 
 from warrener.sdk.encoding import strip_previews
-from warrener.sdk.previews import add_previews
-from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.values.previews import add_previews
+from warrener.sdk.values.serialization import Encoder
 from warrener.targets.redaction import SecretRedactor
-from warrener_services.gateway.run_reader import FileStart
+from warrener_services.gateway.storage.run_reader import FileStart
 from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
 
@@ -139,7 +139,7 @@ def test_preview_adds_no_keys_to_a_defaultdict() -> None:
 
 
 def test_endless_repr_is_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.sdk.previews._MAX_CPU_S", 0.01)
+    monkeypatch.setattr("warrener.sdk.values.previews._MAX_CPU_S", 0.01)
     nodes: list[SimpleNamespace] = [SimpleNamespace() for _ in range(20)]
     for node in nodes:
         node.neighbours = [*nodes]

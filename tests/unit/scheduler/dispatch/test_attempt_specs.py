@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
 
 
 def fail_attempt(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCause) -> float | None:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker, submit_run
-from warrener.core.ids import RunId, qualify_workflow
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId, qualify_workflow
+from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.state import run_times
 
 PATHS = {  # The first task has the shortest path, so definition order would give the wrong result.

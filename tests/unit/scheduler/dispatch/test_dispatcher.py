@@ -7,12 +7,12 @@ from datetime import timedelta
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
-from warrener.core.ids import TaskRef
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_queues import get_job_queue
+from warrener.model.task_states import TaskState
 
 
 def test_nothing_is_dispatched_without_workers(harness: SchedulerHarness) -> None:

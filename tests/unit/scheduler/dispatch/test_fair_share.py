@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
-from warrener.core.task_states import TaskState
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.task_states import TaskState
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import KindRequest

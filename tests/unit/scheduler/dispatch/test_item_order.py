@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from benchmarks.list_scheduling import simulate_list_scheduling_s
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 
 LIMITS = ["slots", "max_parallel"]
 

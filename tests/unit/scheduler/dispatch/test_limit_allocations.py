@@ -15,15 +15,15 @@ from tests.support.databases import NOW, RUN, make_task_row
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import memory_store, run_sync
 from warrener.core.errors import FencedError
-from warrener.core.ids import RunId
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, TaskChanges
-from warrener.db.rows.limits import LimitRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener.model.ids import RunId
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskState
 from warrener.scheduling.limits import LimitUse, SchedulerLimitShare
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener_services.control_plane.db.base import Store, Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, TaskChanges
+from warrener_services.control_plane.db.rows.limits import LimitRow
+from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations, rebalance_allocations
 from warrener_services.scheduler.state.limits import SchedulerLimitShares
 

@@ -12,14 +12,14 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from tests.support.waiting import wait_until
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.limits import LimitRow
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.scheduling.limits import SchedulerLimitShare
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.rows.limits import LimitRow
 from warrener_services.scheduler.loop import limit_allocator
 from warrener_services.scheduler.loop.limit_allocator import rebalance_allocations
 

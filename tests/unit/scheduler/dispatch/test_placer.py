@@ -13,12 +13,12 @@ import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
-from warrener.core.ids import RunId
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import SuspensionRow
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.scheduling.placement.strategies import GreedyStrategy, PlacementSolution
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
 from warrener_services.scheduler.dispatch import placer
 
 

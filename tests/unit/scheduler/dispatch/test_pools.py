@@ -17,15 +17,15 @@ from hypothesis import strategies as st
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.pools import get_worker_pool, qualify_name, qualify_worker, split_name
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.pools import PoolDirectory, PoolRow
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.sensors import SensorCheck
-from warrener_services.gateway.full_logs import choose_job_worker
+from warrener.model.ids import RunId
+from warrener.model.pools import get_worker_pool, qualify_name, qualify_worker, split_name
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.pools import PoolDirectory, PoolRow
+from warrener_services.control_plane.db.rows.workers import WorkerRow
+from warrener_services.gateway.storage.full_logs import choose_job_worker
 from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 

@@ -11,7 +11,7 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
 from warrener.core.errors import ConflictError
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.scheduling.limits import StartRateLimit
 
 

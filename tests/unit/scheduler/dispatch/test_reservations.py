@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
-from warrener.core.ids import get_run_shard
+from warrener.model.ids import get_run_shard
 
 
 def get_reservation_bounds(cluster: ClusterHarness) -> list[float]:

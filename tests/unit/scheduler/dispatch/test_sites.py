@@ -9,12 +9,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, submit_run
 from warrener.core.errors import FailureCause
-from warrener.core.pools import PoolQueue
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import QueueDemand
 from warrener.messages.dispatches import ClaimGrant, RunSite
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.pools import PoolQueue
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.dispatch.demand_publishing import _add_scaling_details
 from warrener_services.scheduler.dispatch.dispatcher import MAX_STEPS
 

@@ -12,7 +12,7 @@ from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.events_harness import EventsHarness
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.scheduling.ordering import ARRIVAL_WINDOW
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
 
 HPC_JOB = {"argv": ["true"], "target": "hpc"}

@@ -15,9 +15,9 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import run_sync
-from warrener.db.base import Transaction
-from warrener.events.datasets import DatasetAnnouncement, announce
-from warrener.events.journal import open_journal
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
+from warrener_services.control_plane.events.journal import open_journal
 from warrener_services.scheduler.events.processor import EventProcessor
 
 GRANULES = int(os.environ.get("TEST_GRANULES", "100"))

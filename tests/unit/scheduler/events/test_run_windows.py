@@ -10,10 +10,10 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, run_sync
 from warrener.core.errors import InvalidRequestError
-from warrener.core.timezones import get_timezone
-from warrener.db.queries import retention
+from warrener.formats.timezones import get_timezone
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.timetables.relative_windows import parse_window
+from warrener_services.control_plane.db.queries import retention
 
 pytestmark = pytest.mark.expensive
 

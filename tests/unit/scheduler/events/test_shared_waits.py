@@ -11,8 +11,8 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call, run_sync
-from warrener.core.ids import RunId
 from warrener.messages.control import SchedulerWakeupMessage
+from warrener.model.ids import RunId
 from warrener_services.scheduler.events import wait_changes
 
 NAMES = "abcdef"

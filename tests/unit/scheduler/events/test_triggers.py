@@ -10,7 +10,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidRequestError
-from warrener.db.base import Transaction
+from warrener_services.control_plane.db.base import Transaction
 
 
 def deploy_with_trigger(events_harness: EventsHarness, tasks: Any = None, **on: Any) -> None:

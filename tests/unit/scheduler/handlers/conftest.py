@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
-from warrener.core.task_kinds import TaskKind
+from warrener.model.task_kinds import TaskKind
 
 
 @pytest.fixture

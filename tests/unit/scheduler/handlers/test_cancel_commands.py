@@ -6,13 +6,13 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate, SchedulerWakeupMessage
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 
 def test_run_cancelled_before_expansion_finishes_as_cancelled(

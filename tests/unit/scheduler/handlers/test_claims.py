@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 
 
 def test_short_call_starts_without_claim(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -9,13 +9,13 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, make_job_worker, run_sync
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.task_kinds import TaskKind
-from warrener.db.changes import ChangeSet, WorkerFailureChanges
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host_failure
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.changes import ChangeSet, WorkerFailureChanges
+from warrener_services.control_plane.rules.quarantine import INITIAL_QUARANTINE, record_host_failure
 from warrener_services.scheduler.state.storage_quotas import HOURLY_QUOTAS
 
 

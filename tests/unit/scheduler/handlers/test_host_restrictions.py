@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
-from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.suspensions import ActiveSuspensions, SuspensionRow
 
 
 def test_drained_worker_is_notified_and_gets_no_dispatches(harness: SchedulerHarness) -> None:

@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import ClaimGrant
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
 
 TENTHS = st.integers(0, 100).map(lambda tenths: timedelta(seconds=tenths / 10))
 

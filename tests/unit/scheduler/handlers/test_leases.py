@@ -8,12 +8,12 @@ import pytest
 
 from tests.support.scheduler_harness import DISPATCH_TIMEOUT, FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 
 
 def test_heartbeats_keep_attempt_alive_until_they_stop(harness: SchedulerHarness, worker: FakeWorker) -> None:

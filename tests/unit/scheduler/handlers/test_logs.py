@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
-from warrener.core.ids import TaskRef
 from warrener.messages.reports import LogBatch, LogChunk
+from warrener.model.ids import TaskRef
 
 
 def test_log_chunks_are_stored_only_with_valid_claim_token(harness: SchedulerHarness, worker: FakeWorker) -> None:

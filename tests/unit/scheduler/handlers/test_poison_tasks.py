@@ -17,10 +17,10 @@ from tests.support.scheduler_harness import (
     make_job_worker,
 )
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.task_states import TaskState
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import TaskRef
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.routes.tasks import explain_task
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
-from warrener.core.ids import TaskRef
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import TaskRef
 from warrener_services.scheduler.handlers import database_polling
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 
 
 def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -9,12 +9,12 @@ from typing import cast
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
-from warrener.core.ids import NO_ATTEMPT
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.heartbeats import DeletedQueueNotice, EndedWorkerInstance, Heartbeat
+from warrener.model.ids import NO_ATTEMPT
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)

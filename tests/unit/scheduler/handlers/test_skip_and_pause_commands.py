@@ -12,13 +12,13 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
 from warrener.api.runs import SkipTaskRequest
 from warrener.core.errors import ConflictError, FailureCause
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener_services.gateway.queries.runs import find_log_source
 from warrener_services.gateway.queries.tasks import get_attempt_spec
 from warrener_services.gateway.routes import run_commands

@@ -6,12 +6,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, run_sync
 from warrener.broker.base import MAX_BODY_BYTES, BrokerDelivery
-from warrener.core.run_states import RunState
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
 from warrener.messages.base import decode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitReply
+from warrener.model.run_states import RunState
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.scheduler.handlers.submissions import handle_submit
 from warrener_services.scheduler.tick import tick
 from warrener_services.scheduler.tick.tick import Tick

@@ -7,11 +7,11 @@ from datetime import timedelta
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.rows.suspensions import SuspensionRow
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 
 

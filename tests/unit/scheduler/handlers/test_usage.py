@@ -8,12 +8,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.task_states import TaskState
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.usage_and_progress import ProgressReport, RequestedResources, ResourceUsage
+from warrener.model.ids import TaskRef
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.queries.runs import (
     build_run_detail,
     build_task_detail,

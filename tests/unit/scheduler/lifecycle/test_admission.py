@@ -19,16 +19,16 @@ from tests.support.schedules_harness import SCHEDULE_NAME, submit_backfill
 from warrener.api.runs import ChangeRunRequest
 from warrener.api.schedules import DeployRequest, TriggerRunRequest
 from warrener.core.errors import ConflictError, OverloadedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.schedules import SCHEDULE_ORIGIN
-from warrener_services.gateway import deployments
+from warrener.formats.json_utils import dump_json
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow
+from warrener_services.control_plane.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import deployments as deployment_routes
 from warrener_services.gateway.routes import run_commands, runs
+from warrener_services.gateway.workflows import deployments
 
 T = TypeVar("T")
 

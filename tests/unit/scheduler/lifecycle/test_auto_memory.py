@@ -12,16 +12,16 @@ from hypothesis import strategies as st
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker
 from warrener.api.tasks import SuggestedResourcesView
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.usage_and_progress import ResourceUsage
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.resource_suggestions import HISTORY_DAYS, suggest_memory_bytes, suggest_time_s
 from warrener.workflows.spec.task import WorkflowDefaultsSpec
 from warrener.workflows.spec.workflow import parse_workflow_spec
-from warrener.workflows.target_plans import _apply_target_policy
 from warrener.workflows.targets_config import TargetSpec
 from warrener_services.cli.formatting.runs import format_suggestion
+from warrener_services.control_plane.configuration.target_plans import _apply_target_policy
 
 MIB = 1024**2
 AUTO = {"argv": ["x"], "resources": {"memory": "auto"}}

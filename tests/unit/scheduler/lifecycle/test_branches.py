@@ -6,10 +6,10 @@ from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import RunState
-from warrener.core.task_states import SkipReason, TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
+from warrener.model.run_states import RunState
+from warrener.model.task_states import SkipReason, TaskState
 
 FAILS = {"needs": [{"task": "a", "on": "failed"}]}
 

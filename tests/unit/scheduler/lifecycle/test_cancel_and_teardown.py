@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 
 TEARDOWN_SHAPES = {
     "task": (call(), ["down"]),

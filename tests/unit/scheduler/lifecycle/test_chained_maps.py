@@ -9,12 +9,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 CHAIN: dict[str, Any] = {
     "get": call(for_each={"over": [5, 6, 7], "tolerate": 1}, args={"x": "{{ item }}"}),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker
 from warrener.core.errors import FailureCause
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.task_states import TaskState
 
 
 def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: SchedulerHarness) -> None:

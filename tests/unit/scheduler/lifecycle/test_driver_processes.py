@@ -11,11 +11,11 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, job
 from tests.unit.scheduler.lifecycle.test_turns import DRIVER, READ_STATE, PythonRun, new_call
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef, InstanceId
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import AttemptRef, InstanceId
+from warrener.model.task_kinds import TaskKind
 
 SLEEP = {"wait": {}, "delay": 5}
 

@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
+from warrener.formats.json_utils import dump_json
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 CALL = {"call": {"function": "demo.f"}}
 DRIVER = {"program": {"driver": {}, "lease": 20}}

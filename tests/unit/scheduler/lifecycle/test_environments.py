@@ -13,10 +13,10 @@ import pytest
 from tests.support.cache_harness import CacheHarness
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.task_kinds import TaskKind
 from warrener.scheduling.joins import JoinMode
 
 pytestmark = pytest.mark.expensive

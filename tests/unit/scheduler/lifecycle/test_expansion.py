@@ -10,11 +10,11 @@ from random import Random
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener_services.scheduler.handlers import run_commands
 from warrener_services.scheduler.lifecycle import expansion as parts
 

@@ -12,15 +12,15 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, submit_run
 from tests.support.transfers import open_transfers
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor

@@ -13,10 +13,10 @@ import pytest
 from tests.support.run_driver import RunDriver
 from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker, job
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.cli.requested_files import select_files
 from warrener_services.scheduler.lifecycle import maps

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
 
 
 def test_run_stays_at_its_site(harness: SchedulerHarness) -> None:

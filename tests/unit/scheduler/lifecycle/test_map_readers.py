@@ -15,19 +15,19 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from tests.support.staging import store_directory
 from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.ids import TaskRef
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskFlag, TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import AttemptOutcome, ReportBatch
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskFlag, TaskState
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows import item_sources
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES, parse_item_chunk
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.scheduler.lifecycle import maps
 

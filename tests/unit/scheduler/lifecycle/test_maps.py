@@ -10,14 +10,14 @@ import pytest
 from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener.scheduling.maps import MAX_ITEMS_PER_TICK, MIN_ACTIVE_ITEMS
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 ITEM = {"args": {"x": "{{ item }}"}}
 
@@ -308,7 +308,7 @@ def test_oversized_combined_outputs_fail_consumer_without_being_read(
     )
     for n in range(9):
         finish_task(harness, call_worker, f"each[{n}]", output="x" * 60_000)
-    monkeypatch.setattr("warrener.db.queries.map_tasks.MapTaskQueries.list_item_results", None)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.map_tasks.MapTaskQueries.list_item_results", None)
     finish_task(harness, call_worker, "each[9]")
     assert harness.get_states(run)["all"] is TaskState.FAILED
     assert str(harness.get_task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")

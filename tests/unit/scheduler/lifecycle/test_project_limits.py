@@ -8,13 +8,13 @@ import pytest
 
 from tests.support.scheduler_harness import SchedulerHarness, call
 from warrener.core.errors import InvalidWorkflowError, OverloadedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import dump_json
-from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
 from warrener_services.scheduler.lifecycle import expansion
 
 SOURCES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {

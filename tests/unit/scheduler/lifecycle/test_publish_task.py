@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
-from warrener.core.ids import RunId
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.task_states import TaskState
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.model.task_states import TaskState
 
 
 def write(path: str, **fields: Any) -> dict[str, Any]:

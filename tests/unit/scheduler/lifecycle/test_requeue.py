@@ -11,10 +11,10 @@ import pytest
 
 from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
 from warrener_services.scheduler.lifecycle import attempts
 from warrener_services.scheduler.lifecycle.attempts import MAX_LOST_ATTEMPTS
 

@@ -14,9 +14,9 @@ from tests.support import scheduler_harness
 from tests.support.events_harness import EventsHarness
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
-from warrener.core.ids import TaskRef
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import InputQuery
+from warrener.model.ids import TaskRef
+from warrener.model.task_kinds import TaskKind
 
 pytestmark = pytest.mark.expensive
 

@@ -18,13 +18,13 @@ from tests.support.scheduler_harness import (
     submit_run,
 )
 from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 LAST = {"first": call(), "other": call(), "tidy": call(), "tell": call(needs=["tidy"])}
 

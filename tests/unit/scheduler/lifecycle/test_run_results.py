@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
+from warrener.model.ids import RunId
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 RESULT_ARGS = {"went": "{{ [run.state, run.failed, run.cancelled, tasks.a.state] }}"}
 SUCCEEDED_RESULT, FAILED_RESULT = ["succeeded", 0, 0, "succeeded"], ["failed", 1, 0, "failed"]

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import FakeWorker, job
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind
 
 SHEET = "s,lane,layout\nA,1,paired\nB,1,single\nB,2,single\n"
 SAMPLES = "s,layout\nA,paired\nB,single\n"

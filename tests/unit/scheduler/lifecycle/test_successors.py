@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
 
 
 def test_outputs_are_passed_to_downstream_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -6,10 +6,10 @@ import json
 from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 
 PARAMS = {"x": "old"}
 

@@ -17,18 +17,18 @@ from tests.support.cache_harness import CacheHarness
 from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
-from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
 from warrener.files.manifest import Manifest, overlay
 from warrener.files.workspace import open_store
 from warrener.local.run_summary import summarize_run
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, TaskFiles
 from warrener.messages.reports import AttemptOutcome
-from warrener.workflows.layers import list_run_layers
+from warrener.model.ids import DEFAULT_PROJECT
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
+from warrener_services.control_plane.runs.layers import list_run_layers
 from warrener_services.scheduler.lifecycle import expansion
 
 pytestmark = pytest.mark.expensive

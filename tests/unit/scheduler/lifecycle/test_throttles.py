@@ -8,13 +8,13 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_states import TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 
 def submit(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:

@@ -9,11 +9,11 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.messages.turns import HistoryPage
+from warrener.model.ids import RunId
 from warrener_services.scheduler.handlers import turns
 from warrener_services.scheduler.lifecycle import python
 

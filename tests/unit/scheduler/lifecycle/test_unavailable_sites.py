@@ -10,12 +10,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, submit_run
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import IN_FLIGHT_STATES, TaskState
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 
 AFTER_S, LONG_S = 30, 60
 PAIR = {"a": job(), "b": job(needs=["a"])}

@@ -8,8 +8,8 @@ from tests.support.error_guard import guard_errors, list_alerts
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, insert_run, job, submit_run
 from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError, StoreUnavailableError
-from warrener.core.ids import RunId
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle import dependencies
 from warrener_services.scheduler.loop.error_guard import ErrorGuard
 from warrener_services.scheduler.tick.tick import Tick

@@ -20,15 +20,15 @@ from tests.support.scheduler_harness import (
     submit_run,
 )
 from warrener.core.errors import FailureCause
-from warrener.core.task_queues import remove_account
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.task_queues import remove_account
+from warrener.model.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES
 from warrener.runtime.metrics import OTHER_LABEL
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 from warrener_services.scheduler.loop.installation_metrics import apply_queue_labels, read_installation_samples
 from warrener_services.scheduler.loop.metrics import MAX_QUEUE_LABELS, MAX_WORKFLOW_LABELS, SchedulerMetrics
 

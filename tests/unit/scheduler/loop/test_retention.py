@@ -10,8 +10,8 @@ import pytest
 from tests.support.scheduler_harness import memory_store
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.runs import WorkflowDefinitionRow
+from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
+from warrener_services.control_plane.db.rows.runs import WorkflowDefinitionRow
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.scheduler_harness import memory_store
 from warrener.core.errors import FencedError
-from warrener.db.base import Store
+from warrener_services.control_plane.db.base import Store
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 
 SHARDS = 16

@@ -9,9 +9,9 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, run_sync
 from warrener.api.admin import WorkerView
 from warrener.core.errors import FencedError
-from warrener.core.ids import InstanceId
-from warrener.db.rows.workers import WORKER_RETENTION, WORKER_TABLE_SHARD
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat, HostAttributes
+from warrener.model.ids import InstanceId
+from warrener_services.control_plane.db.rows.workers import WORKER_RETENTION, WORKER_TABLE_SHARD
 from warrener_services.gateway.queries.workers import build_worker_views
 from warrener_services.scheduler.loop.worker_table_writer import REFRESH_INTERVAL, WorkerTableWriter
 

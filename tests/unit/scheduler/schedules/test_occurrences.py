@@ -19,7 +19,7 @@ from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
 from warrener.core.errors import ConflictError, FencedError, InvalidWorkflowError
-from warrener.core.timezones import format_timestamp
+from warrener.formats.timezones import format_timestamp
 from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_schedules
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.schedules import evaluator, occurrences
@@ -75,7 +75,7 @@ def test_utc_date_in_zoned_schedule_warns_and_suggests_zoned_expression(schedule
 def test_occurrence_does_not_query_run_times_separately(
     schedules_harness: SchedulesHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener.db.queries.tasks.TaskDurationQueries.get_means", None)
+    monkeypatch.setattr("warrener_services.control_plane.db.queries.tasks.TaskDurationQueries.get_means", None)
     schedules_harness.deploy(MINUTELY)
     schedules_harness.advance_to("11:59:59.5")
     schedules_harness.advance_to("12:00:07")

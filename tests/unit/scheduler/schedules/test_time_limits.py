@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, call, job, make_job_worker
 from tests.support.schedules_harness import SchedulesHarness
-from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener.model.ids import RunId
 from warrener_services.alerts.delay_alerts import DeadlinePredictor
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import CommandAction, NewRunCommand
 
 HOUR = timedelta(hours=1)
 

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.scheduling.dispatch_credit import FREE_SOON_WINDOW
+from warrener.model.ids import RunId, TaskRef
+from warrener_services.scheduler.state.dispatch_credit import FREE_SOON_WINDOW
 from warrener_services.scheduler.state.run_times import TaskEndTimeTracker, compute_expected_end
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from tests.support.databases import NOW, make_task_row
-from warrener.core.ids import RunId
-from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
-from warrener.scheduling.placement.resources import ResourceVector
+from warrener.model.ids import RunId
+from warrener.model.resources import ResourceVector
+from warrener.model.task_queues import TaskQueue
+from warrener.model.task_states import TaskState
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.schedule_poll_timer import LOOKAHEAD, SchedulePollTimer

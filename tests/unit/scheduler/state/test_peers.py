@@ -6,13 +6,13 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import FencedError
-from warrener.core.ids import get_run_shard
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState, WaitReason
 from warrener.messages.base import decode, encode
 from warrener.messages.control import QueueDemand, QueueWait, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
+from warrener.model.ids import get_run_shard
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState, WaitReason
 from warrener_services.scheduler.state.peer_demand import DEMAND_TTL
 
 TASK_QUEUE = "call.demo"

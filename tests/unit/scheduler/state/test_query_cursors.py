@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.databases import make_task_row
-from warrener.core.ids import RunId
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.state.runs import LargeRunOperationCursors
 
 RUN = RunId("0" * 16)

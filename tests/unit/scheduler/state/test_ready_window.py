@@ -10,13 +10,13 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC
 from warrener_services.scheduler.state.priority_bands import InMemoryReadyTasks
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.alerts import AlertKind
+from warrener.model.alerts import AlertKind
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 
 def list_alerts(harness: SchedulerHarness) -> list[tuple[str, str, bool]]:

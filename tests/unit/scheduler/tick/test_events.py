@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
+from warrener_services.control_plane.db.changes import ChangeSet, RunCommandChanges
+from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 
 
 def test_failure_and_skip_events_include_cause(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -8,12 +8,12 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
-from warrener.db.rows.configuration import ConfigFileRow
+from warrener.formats.json_utils import Json, dump_json
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
+from warrener.model.ids import RunId
+from warrener.model.run_states import RunState
+from warrener_services.control_plane.db.rows.configuration import ConfigFileRow
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3

@@ -18,9 +18,9 @@ from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener import shell, task
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import RunSite
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import app_code, processes
 from warrener.worker.host.site_inventory import get_run_location_id

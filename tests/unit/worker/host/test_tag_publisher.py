@@ -11,10 +11,10 @@ from structlog.testing import capture_logs
 
 from tests.support.membership import FakeMembership
 from tests.support.waiting import wait_until
-from warrener.core.ids import WorkerName
-from warrener.core.task_kinds import TaskKind
 from warrener.membership.base import GossipMember, MemberStatus
 from warrener.membership.tags import WorkerGossipTag
+from warrener.model.ids import WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.host.tag_publisher import GossipTagPublisher
 
 TAG = WorkerGossipTag(TaskKind.JOB, 4, "local")

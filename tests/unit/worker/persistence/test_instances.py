@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.spool import MemorySpool
-from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.model.ids import AttemptRef, InstanceId, RunId, WorkerName
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
 from warrener.worker.persistence.spool import WorkerStorage

@@ -13,10 +13,10 @@ import pytest
 
 from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, ScriptedExecutor, WorkerHarness, run_in_virtual_time
-from warrener.core.ids import AttemptRef, InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import AttemptRef, InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt

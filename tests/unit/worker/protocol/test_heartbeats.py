@@ -19,13 +19,13 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
-from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import InstanceId
-from warrener.core.task_kinds import TaskKind
+from warrener.formats.field_types import MAX_INT32
 from warrener.messages.base import encode
 from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt
 from warrener.messages.usage_and_progress import ProgressReport
-from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH, AttemptProgressSample
+from warrener.model.attempt_progress import MAX_MESSAGE_LENGTH, AttemptProgressSample
+from warrener.model.ids import InstanceId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.protocol import heartbeats

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from warrener.core.ids import AttemptRef, InstanceId, RunId
-from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.model.ids import AttemptRef, InstanceId, RunId
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt

@@ -3,12 +3,12 @@
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.json_utils import Json
+from warrener.formats.json_utils import Json
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.planning.unresolved_spec import resolve_spec
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import parse_targets_config
+from warrener_services.control_plane.configuration.target_plans import apply_targets
 
 TARGET = {"defaults": {"timeout": "5m"}, "max": {"timeout": "2h"}, "options": {"partition": ["short", "long"]}}
 REQUESTS = {"timeout": "{{ item.time }}", "target_options": {"partition": "{{ item.queue }}"}}

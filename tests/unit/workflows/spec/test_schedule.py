@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.scheduler_harness import job
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import dump_json
+from warrener.formats.json_utils import dump_json
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.schedule import load_schedule
 

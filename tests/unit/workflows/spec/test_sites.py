@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from warrener.core.validation_messages import ValidationProblem
+from warrener.formats.validation_messages import ValidationProblem
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.spec.workflow import parse_workflow_spec

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
+from warrener.model.ids import RunId
 from warrener.targets.environments.base import EnvironmentRequest
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener.workflows.target_plans import apply_targets
 from warrener.workflows.targets_config import parse_targets_config
+from warrener_services.control_plane.configuration.target_plans import apply_targets
 
 FILES = {
     "envs/requirements.txt": "# comment\n-r base.txt\nb  # why\n-c limits.txt\n",

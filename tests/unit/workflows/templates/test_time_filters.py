@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from warrener.core.timezones import get_start_of_day, get_timezone
+from warrener.formats.timezones import get_start_of_day, get_timezone
 from warrener.workflows.spec.schedule import parse_schedule, render_schedule_params
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateOutputBudget

@@ -10,11 +10,11 @@ from datetime import datetime
 from warrener.broker.factory import open_broker
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.errors import StoreUnavailableError
-from warrener.db.base import Store
 from warrener.runtime.ui_address import find_ui_url
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.local_settings import BROKER
 from warrener_services.cli.launch.up.pending_work import has_alerts_to_send
+from warrener_services.control_plane.db.base import Store
 
 _ALERTS_DELAY_S = 5.0
 _MAX_LISTED_NOTIFICATIONS = 5

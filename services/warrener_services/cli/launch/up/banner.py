@@ -11,7 +11,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client import state_directory as states
+from warrener.config import state_directory as states
 from warrener.config.settings import Settings
 from warrener.config.target_address import describe_target
 from warrener.core.errors import UnavailableError, WarrenerError

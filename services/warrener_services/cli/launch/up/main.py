@@ -10,18 +10,18 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client import state_directory as states
 from warrener.client.local_server import find_state_dir
-from warrener.client.state_directory import ServerClaim
+from warrener.config import state_directory as states
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import Settings
+from warrener.config.state_directory import ServerClaim
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.system.process_settings import raise_open_file_limit
 from warrener.core.system.sockets import MAX_SOCKET_PATH_BYTES
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
-from warrener.core.users import is_api_token
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.embedded import apply_target_flags, resolve_target_settings
+from warrener.model.users import is_api_token
 from warrener.runtime.service import run_until_stopped
 from warrener_services.cli.launch.command_server import start_command_server
 from warrener_services.cli.launch.control import ControlServer

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from warrener.core.errors import StoreUnavailableError, WarrenerError
-from warrener.db.base import Store, Transaction
+from warrener_services.control_plane.db.base import Store, Transaction
 
 _MAX_UNPROCESSED_ALERTS = 100
 

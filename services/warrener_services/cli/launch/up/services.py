@@ -17,25 +17,23 @@ from typing import TYPE_CHECKING, Any
 from warrener.broker.base import BrokerDelivery
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue, get_event_queue
-from warrener.client import state_directory as states
+from warrener.config import state_directory as states
 from warrener.config.settings import Settings
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError, UnavailableError, WarrenerError
 from warrener.core.gc_tuning import end_service_imports, pause_collection
 from warrener.core.system.host import count_cpus
 from warrener.core.system.memory import get_memory_limit_bytes
-from warrener.core.task_kinds import SERVICE_BY_KIND
-from warrener.db.base import Store
-from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.signing import create_keys
+from warrener.model.resources import MIB
+from warrener.model.task_kinds import SERVICE_BY_KIND
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.health import OFF
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import schedule_forced_exit
-from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.latest_link import LATEST_LINK, remove_outdated_link
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
@@ -49,11 +47,13 @@ from warrener_services.cli.launch.up.banner import ReadinessCheck, print_banner_
 from warrener_services.cli.launch.up.console import show, warn
 from warrener_services.cli.launch.up.pending_work import has_stored_work, has_unfinished_runs
 from warrener_services.cli.launch.up.plugin_workers import PluginWorker, load_plugin_workers, run_plugin_worker
+from warrener_services.control_plane.db.base import Store
+from warrener_services.control_plane.db.store import open_store
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
-    from warrener.core.ids import AttemptRef
     from warrener.messages.reports import FullLogPage
+    from warrener.model.ids import AttemptRef
     from warrener.worker.functions.worker import Worker
 
 _SERVICES = ("scheduler", "gateway")
@@ -324,7 +324,7 @@ async def _open_database(settings: Settings, control: ControlServer, *, is_up: b
 
 def _read_full_log(settings: Settings, ref: AttemptRef, start: int) -> FullLogPage | None:
     """Read a page of a job's full log for an idle server, which has no job worker to ask."""
-    from warrener_services.job_submission.logs import FullLogStore
+    from warrener_services.job_submission.attempts.logs import FullLogStore
 
     site = SiteLayout(settings.site, settings.site_dir)
     return FullLogStore(site.logs_dir, lambda: settings.log_retention).read_page(ref, start)

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from warrener.client import state_directory as states
-from warrener.client.state_directory import ServerClaim
+from warrener.config import state_directory as states
+from warrener.config.state_directory import ServerClaim
 from warrener.core.errors import InvalidSettingsError
 from warrener.fs.locks import close_on_fork
 from warrener.fs.site_layout import SiteLayout

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 from markupsafe import Markup
 
 from warrener.api.links import build_run_path, build_task_path
-from warrener.core.durations import format_duration
-from warrener.core.redaction import redact_urls
+from warrener.formats.durations import format_duration
+from warrener.formats.redaction import redact_urls
 from warrener_services.gateway.web.rendering import render_template
 
 _NARROW = frozenset("fijlrtI1 .,:-()[]")

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from markupsafe import Markup
 
 from warrener.api.run_graphs import GroupEdgeView, RunGraphView, TaskGroupView
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener_services.gateway.web.charts.common import (
     build_tasks_path,
     estimate_width,

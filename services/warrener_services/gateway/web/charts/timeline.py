@@ -22,7 +22,7 @@ from warrener.api.run_graphs import (
     TimelineRowView,
     TimeSpanView,
 )
-from warrener.core.task_states import TaskState
+from warrener.model.task_states import TaskState
 from warrener_services.gateway.web.charts.common import build_tasks_path, format_time, render_chart
 from warrener_services.gateway.web.charts.time_axis import TimeAxis
 

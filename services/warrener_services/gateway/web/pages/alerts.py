@@ -7,8 +7,8 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query, Request, Response
 
 from warrener.api.alerts import AlertQuery, DeadLetterQuery
-from warrener.core.field_types import SanitizeForStorage
-from warrener.scheduling.alerts import Severity
+from warrener.formats.field_types import SanitizeForStorage
+from warrener.model.alerts import Severity
 from warrener_services.gateway.kinds import alerts, dead_letters
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.routes import monitoring

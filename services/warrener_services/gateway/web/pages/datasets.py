@@ -8,7 +8,7 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.datasets_and_events import DatasetDetailView, DatasetListQuery, DatasetQuery, PathText
 from warrener.core.errors import NotFoundError
-from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
+from warrener.formats.field_types import Count, SanitizeForStorage, SequenceNumber
 from warrener_services.gateway.kinds import datasets
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.queries.runs import load_run_views

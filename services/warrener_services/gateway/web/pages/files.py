@@ -24,17 +24,17 @@ from starlette.types import Message, Receive, Scope, Send
 
 from warrener.api.links import build_run_path
 from warrener.core.errors import NotFoundError, WarrenerError
-from warrener.core.field_types import SanitizeForStorage
-from warrener.core.users import Role
-from warrener.db.rows.runs import RunRow
+from warrener.formats.field_types import SanitizeForStorage
 from warrener.messages.run_files import MAX_PATH_LENGTH
+from warrener.model.users import Role
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, BrowserAccess
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, RequestAccess, current_access
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.request_errors import describe_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.run_reader import RunReader, open_run
+from warrener_services.gateway.storage.run_reader import RunReader, open_run
 from warrener_services.gateway.web.documents import STORAGE_SCRIPT, get_document_type, get_media_type, insert_at_start
 from warrener_services.gateway.web.previews import Preview, load_preview
 from warrener_services.gateway.web.rendering import get_base_path, render

@@ -6,7 +6,7 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.alerts import AlertQuery
 from warrener.api.runs import RunView
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
 from warrener_services.gateway.kinds.alerts import list_alerts
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.workers import list_queues

@@ -21,19 +21,19 @@ from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.field_types import MAX_INT32, SanitizeForStorage
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
-from warrener.db.base import Transaction
+from warrener.formats.field_types import MAX_INT32, SanitizeForStorage
 from warrener.messages.run_files import MAX_PATH_LENGTH
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.run_states import RunState
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
+from warrener.model.task_states import DeferredWaitType, TaskFlag, TaskState
+from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import list_pilots
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
 from warrener_services.gateway.routes import run_graphs, runs, tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.run_reader import open_run
+from warrener_services.gateway.storage.run_reader import open_run
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline

@@ -13,8 +13,8 @@ from typing import Any, Literal
 from fastapi import APIRouter, Request, Response
 
 from warrener.api.runs import BulkCommandResult, BulkRerunRequest
-from warrener.core.durations import parse_duration
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.formats.durations import parse_duration
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
 from warrener_services.gateway.routes import runs

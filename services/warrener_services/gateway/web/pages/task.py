@@ -13,12 +13,12 @@ from warrener.api.descriptions.job_locations import format_job
 from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import NotFoundError, TaskFailedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import STRICT_BASH
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.formats.json_utils import Json
 from warrener.messages.usage_and_progress import ResourceUsage
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_task
 from warrener_services.gateway.queries.tasks import render_task_spec

@@ -8,7 +8,7 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.audit import AuditEventQuery
 from warrener.api.users import TokenQuery, UserName
-from warrener.core.durations import parse_duration
+from warrener.formats.durations import parse_duration
 from warrener_services.gateway.kinds import users
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.secrets import list_secrets

@@ -12,7 +12,7 @@ from fastapi import APIRouter, Query, Request, Response
 from warrener.api.admin import GossipMemberView, WorkerQuery, WorkerView, count_used_slots
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.messages.heartbeats import merge_labels
-from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
+from warrener.model.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.pools import list_pools

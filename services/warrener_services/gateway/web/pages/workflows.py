@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query, Request, Response
 
-from warrener.core.field_types import SanitizeForStorage, UtcDatetime
-from warrener.db.rows.schedules import build_schedule_name
+from warrener.formats.field_types import SanitizeForStorage, UtcDatetime
+from warrener_services.control_plane.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep

@@ -6,7 +6,7 @@
 
 const MAX_STYLES_PER_LINE = 200;
 
-// The same sequences and characters as in `warrener.core.control_characters`, and a sequence that is not complete yet.
+// The same sequences and characters as in `warrener.formats.control_characters`, and a sequence that is not complete yet.
 const CONTROL = new RegExp(
   [
     /(?:\x1b\[|\x9b)([0-?]*)[ -/]*([@-~]|$)/,

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
 
-from warrener.core.ids import DEFAULT_PROJECT, RunId
-from warrener.core.json_utils import Json
-from warrener.db.rows.events import TaskWakeReason
-from warrener.events.journal import EventJournal
+from warrener.formats.json_utils import Json
 from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.model.ids import DEFAULT_PROJECT, RunId
+from warrener_services.control_plane.db.rows.events import TaskWakeReason
+from warrener_services.control_plane.events.journal import EventJournal
 
 T = TypeVar("T")
 MAX_INTEREST_KEYS = 50

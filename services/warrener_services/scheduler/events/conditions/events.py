@@ -10,23 +10,23 @@ from collections.abc import Container
 from datetime import datetime
 from functools import partial
 
-from warrener.core.timezones import format_timestamp
-from warrener.db.rows.events import (
+from warrener.formats.timezones import format_timestamp
+from warrener.workflows.templates.compiler import evaluate_condition
+from warrener.workflows.templates.filters import TemplateOutputBudget
+from warrener_services.control_plane.db.rows.events import (
     ANY_KEY,
     DatasetVersionRow,
     EventJournalEntryRow,
     TaskWaitRow,
     TaskWakeReason,
 )
-from warrener.events.datasets import serialize_version
-from warrener.events.topics import format_topic, split_data_path
-from warrener.events.wait_conditions import (
+from warrener_services.control_plane.events.datasets import serialize_version
+from warrener_services.control_plane.events.topics import format_topic, split_data_path
+from warrener_services.control_plane.events.wait_conditions import (
     DatasetCondition,
     EventCondition,
     dump_conditions,
 )
-from warrener.workflows.templates.compiler import evaluate_condition
-from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     WaitCheckContext,

@@ -19,30 +19,30 @@ from functools import partial
 from itertools import islice
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId, get_creation_key
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.timezones import MIN_DATETIME, format_timestamp
-from warrener.db.rows.events import ANY_KEY, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
-from warrener.db.rows.schedules import (
+from warrener.formats.timezones import MIN_DATETIME, format_timestamp
+from warrener.model.ids import RunId, get_creation_key
+from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, RelativeTimeWindow, parse_window
+from warrener.scheduling.timetables.schedule import EPSILON, NEVER_DUE
+from warrener.workflows.planning.graph import format_cycle
+from warrener.workflows.spec.schedule import load_schedule
+from warrener_services.control_plane.db.rows.events import ANY_KEY, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
+from warrener_services.control_plane.db.rows.schedules import (
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
     ScheduleRow,
     build_schedule_name,
 )
-from warrener.events.journal import EventJournal
-from warrener.events.topics import format_topic
-from warrener.events.wait_conditions import (
+from warrener_services.control_plane.events.journal import EventJournal
+from warrener_services.control_plane.events.topics import format_topic
+from warrener_services.control_plane.events.wait_conditions import (
     RunWindowCondition,
     RunWindowMembers,
     RunWindowMemberState,
     dump_conditions,
     load_conditions,
 )
-from warrener.events.workflow_links import find_shortest_cycle
-from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, RelativeTimeWindow, parse_window
-from warrener.scheduling.timetables.schedule import EPSILON, NEVER_DUE
-from warrener.workflows.planning.graph import format_cycle
-from warrener.workflows.spec.schedule import load_schedule
+from warrener_services.control_plane.events.workflow_links import find_shortest_cycle
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     WaitCheckContext,

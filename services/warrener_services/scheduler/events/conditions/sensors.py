@@ -15,17 +15,18 @@ from datetime import datetime, timedelta
 from functools import partial
 from urllib.parse import urlsplit
 
-from warrener.core import task_queues
-from warrener.core.durations import format_duration_literal
-from warrener.core.ids import TaskRef
-from warrener.core.pools import qualify_name
-from warrener.core.task_kinds import TaskKind
-from warrener.core.timezones import format_timestamp
-from warrener.db.rows.events import TaskWaitRow, TaskWakeReason
-from warrener.db.rows.pools import PoolDirectory
-from warrener.events.target_circuits import CIRCUIT_TOPIC, grant_probe
-from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
-from warrener.events.wait_conditions import (
+from warrener.formats.durations import format_duration_literal
+from warrener.formats.timezones import format_timestamp
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.model import task_queues
+from warrener.model.ids import TaskRef
+from warrener.model.pools import qualify_name
+from warrener.model.task_kinds import TaskKind
+from warrener_services.control_plane.db.rows.events import TaskWaitRow, TaskWakeReason
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.events.target_circuits import CIRCUIT_TOPIC, grant_probe
+from warrener_services.control_plane.events.topics import compute_short_digest, format_deferred_topic, format_topic
+from warrener_services.control_plane.events.wait_conditions import (
     CallbackCondition,
     CallbackWaitState,
     ExternalJob,
@@ -33,8 +34,7 @@ from warrener.events.wait_conditions import (
     PollingWaitState,
     SensorCondition,
 )
-from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
+from warrener_services.control_plane.rules.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
 from warrener_services.scheduler.events.conditions.base import SensorRequest, WaitCheckContext, WaitConditionResult
 
 SENSOR_TOPIC = "sensor"

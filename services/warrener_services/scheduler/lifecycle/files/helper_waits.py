@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.core.task_states import DeferredWaitType, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD
-from warrener.scheduling.stored_spec import StoredSpec
+from warrener.model.task_states import DeferredWaitType, TaskTransition
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.tick.tick import Tick
 
 ENDED_REQUEST = StoredSpec.from_fields({FILES_FIELD: {}})

@@ -12,14 +12,14 @@ from functools import partial
 from itertools import chain
 from typing import Literal, NamedTuple
 
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FILE_REQUEST_ROLES, FINAL_TASK_STATES, HELPER_ROLES
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
 from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_task_files
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FILE_REQUEST_ROLES, FINAL_TASK_STATES, HELPER_ROLES
 from warrener.scheduling.wait_state import MergedManifest
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -8,17 +8,17 @@ from itertools import islice
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import SkipReason, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
-from warrener.workflows.planning.gathered_inputs import select_inputs
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import SkipReason, TaskState, TaskTransition
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
-from warrener.workflows.planning.required_results import describe_missing_result, is_writer
 from warrener.workflows.planning.unresolved_spec import evaluate_when
 from warrener.workflows.templates.filters import TemplateError
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.gathered_inputs import select_inputs
+from warrener_services.control_plane.runs.required_results import describe_missing_result, is_writer
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.tick.tick import Tick
 
 _WRITERS_PER_QUERY = 500

@@ -11,11 +11,11 @@ import re
 from collections.abc import Sequence
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import FINAL_TASK_STATES, TaskRole, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, Layer
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_states import FINAL_TASK_STATES, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.wait_state import MergedManifest
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST, postpone, wait_for_helper
 from warrener_services.scheduler.lifecycle.files.layers import PendingMerge, list_layers, reads_upstream_files

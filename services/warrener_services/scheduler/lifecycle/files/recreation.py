@@ -15,21 +15,21 @@ import json
 from collections.abc import Sequence
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
+from warrener.formats.json_utils import Json
 from warrener.messages.files import MAX_MISSING_TASKS, parse_task_files
 from warrener.messages.reports import AttemptReport
-from warrener.scheduling.alerts import to_single_line
+from warrener.model.alerts import to_single_line
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import MissingFiles
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import build_attempt_spec, load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import add_helper, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import add_waiter, postpone, wait_for_helper

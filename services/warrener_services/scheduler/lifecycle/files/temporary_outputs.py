@@ -11,13 +11,13 @@ from collections.abc import Iterator, Sequence
 
 from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import FINAL_TASK_STATES, HELPER_ROLES, TaskFlag, TaskRole, TaskState
-from warrener.db.rows.map_tasks import MapTaskRow
-from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, parse_task_files
-from warrener.workflows.planning.run_admission import get_run_context
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import FINAL_TASK_STATES, HELPER_ROLES, TaskFlag, TaskRole, TaskState
+from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, can_add_helpers
 from warrener_services.scheduler.state.runs import TemporaryFileGraph

@@ -1,4 +1,4 @@
-"""Carries out what `warrener.cache.resolve` decides for cached tasks: hits, misses, and waits for other tasks.
+"""Carries out what `control_plane.cache.resolve` decides for cached tasks: hits, misses, and waits for other tasks.
 
 **A miss** costs nothing but its own dispatch. It takes a lease in the commit of that dispatch, and its result is stored
 in the commit of its report, which has the digest of its inputs. A lease lasts only while an attempt is in flight, so a
@@ -7,7 +7,7 @@ task that cannot start never holds up another.
 **A hit** needs a worker to look at the job's files. That happens in one of three ways:
 
 - One helper task, `T[inputs][]`, answers the queries of all jobs that ask in a tick. If the last result of a job has a
-  *trace* (see `job_submission/input_traces.py`), the query has only that, and the job is not even rendered.
+  *trace* (see `job_submission/inputs/input_traces.py`), the query has only that, and the job is not even rendered.
 - The same helper answers for jobs that have not asked yet. These answers are *forecasts*, and are kept in memory. They
   cover the successors that will start if the earlier jobs are hits, and the next items of a map, which are then
   inserted as succeeded.

@@ -6,16 +6,22 @@ from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from warrener.cache.cache_keys import PickleScope, WorkKey, compute_trace_id, compute_work_key, render_cached_spec
-from warrener.cache.resolve import Work, build_work, get_traced_key, is_forced_by_run
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskFlag, TaskState
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import format_task_key
+from warrener.formats.json_utils import Json
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_states import TaskFlag, TaskState
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener_services.control_plane.cache.cache_keys import (
+    PickleScope,
+    WorkKey,
+    compute_trace_id,
+    compute_work_key,
+    render_cached_spec,
+)
+from warrener_services.control_plane.cache.resolve import Work, build_work, get_traced_key, is_forced_by_run
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.topics import format_task_key
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from warrener.cache.cache_keys import join_key
-from warrener.cache.resolve import Examine, Resolution, Work, list_entry_keys
-from warrener.core.ids import TaskRef
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import compute_short_digest
 from warrener.messages.reports import AttemptClaim, AttemptReport
+from warrener.model.ids import TaskRef
+from warrener_services.control_plane.cache.cache_keys import join_key
+from warrener_services.control_plane.cache.resolve import Examine, Resolution, Work, list_entry_keys
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.events.topics import compute_short_digest
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import get_pickle_scope
 from warrener_services.scheduler.tick.tick import Tick
 

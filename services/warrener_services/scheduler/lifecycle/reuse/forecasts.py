@@ -7,18 +7,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from warrener.cache.cache_keys import may_have_trace
-from warrener.cache.resolve import resolve
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import MAX_QUERIES, Layer, hash_layers
+from warrener.model.ids import RunId, TaskRef
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 from warrener.scheduling.joins import JoinMode
 from warrener.workflows.planning.unresolved_spec import evaluate_when
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.cache.cache_keys import may_have_trace
+from warrener_services.control_plane.cache.resolve import resolve
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.files.layers import list_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (

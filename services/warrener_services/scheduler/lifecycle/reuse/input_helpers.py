@@ -8,13 +8,13 @@ from contextlib import suppress
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
-from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, InputDigests
-from warrener.scheduling.alerts import to_single_line
-from warrener.scheduling.stored_spec import StoredSpec
+from warrener.model.alerts import to_single_line
+from warrener.model.ids import TaskRef
+from warrener.model.run_states import COUNTS_AS_FAILED
+from warrener.model.task_states import DeferredWaitType, TaskState
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST
 from warrener_services.scheduler.lifecycle.files.recreation import record_missing
 from warrener_services.scheduler.lifecycle.reuse.forecasts import look_ahead

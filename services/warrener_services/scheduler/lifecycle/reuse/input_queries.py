@@ -7,15 +7,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import DeferredWaitType, TaskRole, TaskTransition
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import Json, dump_json
 from warrener.messages.base import split_into_batches
 from warrener.messages.files import FILES_FIELD, MAX_QUERIES, Layer, parse_task_files
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import DeferredWaitType, TaskRole, TaskTransition
 from warrener.scheduling.wait_state import CHECKING_CACHE
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempts import render_next_spec
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import postpone

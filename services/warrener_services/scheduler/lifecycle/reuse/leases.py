@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from warrener.cache.cache_keys import join_key
-from warrener.cache.resolve import to_lease_key
-from warrener.core.ids import TaskRef, get_run_shard
-from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import TaskRef, get_run_shard
+from warrener.model.task_states import DeferredWaitType, TaskState, TaskTransition
+from warrener_services.control_plane.cache.cache_keys import join_key
+from warrener_services.control_plane.cache.resolve import to_lease_key
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.reuse.entries import hash_entries, load_entries
 from warrener_services.scheduler.lifecycle.reuse.results import build_entry
 from warrener_services.scheduler.tick.tick import Tick

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from warrener.cache.cache_keys import compute_task_id, may_have_trace
-from warrener.cache.resolve import (
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, hash_layers, parse_task_files
+from warrener.messages.reports import AttemptOutcome, AttemptReport
+from warrener.model.task_states import TaskRole, TaskState
+from warrener.scheduling.wait_state import CacheMiss, ExaminedInputs
+from warrener_services.control_plane.cache.cache_keys import compute_task_id, may_have_trace
+from warrener_services.control_plane.cache.resolve import (
     FORCED_REASON,
     Examine,
     Execute,
@@ -16,14 +21,9 @@ from warrener.cache.resolve import (
     explain_miss,
     resolve,
 )
-from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.task_states import TaskRole, TaskState
-from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.db.rows.tasks import TaskRow
-from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, hash_layers, parse_task_files
-from warrener.messages.reports import AttemptOutcome, AttemptReport
-from warrener.scheduling.wait_state import CacheMiss, ExaminedInputs
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.files.preparation import provide_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,

@@ -5,18 +5,25 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import timedelta
 
-from warrener.cache.cache_keys import list_file_parts, may_have_trace
-from warrener.cache.resolve import FORCED_REASON, Reuse, Work, explain_miss, resolve, select_result_key
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import new_token
-from warrener.core.json_utils import dump_json
-from warrener.core.task_states import NO_RESULT_REASON, TaskState
-from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
-from warrener.db.rows.tasks import TaskRow
+from warrener.formats.json_utils import dump_json
 from warrener.messages.files import MAX_COPIED_BYTES, parse_task_files
 from warrener.messages.reports import AttemptReport
+from warrener.model.ids import new_token
+from warrener.model.task_states import NO_RESULT_REASON, TaskState
 from warrener.scheduling.wait_state import CacheHit, ExaminedInputs
-from warrener_services.control_plane.task_specs import get_unresolved_spec
+from warrener_services.control_plane.cache.cache_keys import list_file_parts, may_have_trace
+from warrener_services.control_plane.cache.resolve import (
+    FORCED_REASON,
+    Reuse,
+    Work,
+    explain_miss,
+    resolve,
+    select_result_key,
+)
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow, ResultUse
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     build_traced_work,

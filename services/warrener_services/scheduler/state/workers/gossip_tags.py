@@ -14,10 +14,10 @@ from datetime import datetime, timedelta
 
 import structlog
 
-from warrener.db.rows.workers import WorkerRow
 from warrener.membership.tags import HostTags, parse_host_tags
 from warrener.messages.control import GossipMemberInfo
 from warrener.workflows.templates.requirement_expressions import BUILT_IN_ATTRIBUTES
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 LOAD_TTL = timedelta(seconds=30)
 """How long a reported load is used. The gossip service repeats all tags every ten seconds."""

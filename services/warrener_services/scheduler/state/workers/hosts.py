@@ -21,17 +21,17 @@ from typing import TypeVar
 
 from cachetools import FIFOCache
 
-from warrener.core.ids import TaskRef, qualify_workflow
-from warrener.db.rows.suspensions import (
+from warrener.messages.dispatches import WorkerSlotLimit
+from warrener.model.ids import TaskRef, qualify_workflow
+from warrener_services.control_plane.db.rows.suspensions import (
     WORKER_SCOPES,
     ActiveSuspensions,
     SuspensionKey,
     SuspensionRow,
     list_worker_suspension_keys,
 )
-from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import WorkerSlotLimit
-from warrener.scheduling.fleet.quarantine import HostQuarantine, get_allowed_slots
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.quarantine import HostQuarantine, get_allowed_slots
 from warrener_services.scheduler.state.workers.models import NO_SLOT_LIMIT, WorkerRecord
 
 _MAX_RESUMED = 1_000

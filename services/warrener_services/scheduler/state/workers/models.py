@@ -15,14 +15,14 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.ids import InstanceId, WorkerName
-from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_queues import TaskQueue
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
+from warrener.model.ids import InstanceId, WorkerName
+from warrener.model.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_queues import TaskQueue
 from warrener.scheduling.placement.costs import AttributeValue
+from warrener_services.control_plane.db.rows.workers import WorkerRow
 
 NO_SLOT_LIMIT = WorkerSlotLimit()
 

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.ids import WorkerName
-from warrener.core.pools import get_worker_pool
 from warrener.messages.reports import ClaimBatch
+from warrener.model.ids import WorkerName
+from warrener.model.pools import get_worker_pool
 
 HEARTBEAT_WAIT = timedelta(seconds=2)
 """How long a claim waits for its worker's heartbeat."""

@@ -8,20 +8,20 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from operator import attrgetter
 
-from warrener.core.ids import RunId
-from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import SITE_BOUND_KINDS
-from warrener.core.task_queues import TaskQueue, get_worker_queue
-from warrener.db.base import Transaction
-from warrener.db.rows.alerts import AlertFilter
-from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.workers import WorkerRow, get_qualified_host
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
-from warrener.scheduling.alerts import AlertKind
-from warrener.workflows.worker_matching import get_worker_attributes
+from warrener.model.alerts import AlertKind
+from warrener.model.ids import RunId
+from warrener.model.pools import PoolQueue, get_pool_queue, get_worker_pool
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import SITE_BOUND_KINDS
+from warrener.model.task_queues import TaskQueue, get_worker_queue
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.alerts import AlertFilter
+from warrener_services.control_plane.db.rows.pools import PoolDirectory
+from warrener_services.control_plane.db.rows.workers import WorkerRow, get_qualified_host
 from warrener_services.control_plane.disk_alerts import DiskAlertTracker
+from warrener_services.control_plane.runs.worker_matching import get_worker_attributes
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
 from warrener_services.scheduler.state.workers.gossip_tags import GossipTagRegistry
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker

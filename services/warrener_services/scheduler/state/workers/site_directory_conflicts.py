@@ -15,9 +15,9 @@ from datetime import datetime, timedelta
 
 from cachetools import FIFOCache
 
-from warrener.core.pools import DEFAULT_POOL, qualify_name
-from warrener.core.site_location import SiteLocation
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.model.alerts import Alert, AlertKind
+from warrener.model.pools import DEFAULT_POOL, qualify_name
+from warrener.model.site_location import SiteLocation
 
 _RETENTION = timedelta(minutes=10)
 _MAX_DIRECTORIES = 100

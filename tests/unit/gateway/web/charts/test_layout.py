@@ -17,7 +17,7 @@ from tests.support.run_shapes import (
     to_groupable_tasks,
 )
 from tests.support.sampling import case_count
-from warrener.scheduling.task_groups import group_tasks
+from warrener_services.control_plane.rules.task_groups import group_tasks
 from warrener_services.gateway.web.charts.graph import MAX_WIDTH
 from warrener_services.gateway.web.charts.layout import GraphLayout, LayoutEdge, compute_layout
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import TaskState
 
 
 @pytest.fixture

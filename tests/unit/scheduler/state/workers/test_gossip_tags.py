@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from tests.support.scheduler_harness import SchedulerHarness, job, make_job_worker
-from warrener.core.task_states import TaskState
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HostAttributes
+from warrener.model.task_states import TaskState
 from warrener.workflows.templates.requirement_expressions import BUILT_IN_ATTRIBUTES
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from warrener.core.ids import RunId
-from warrener.core.task_states import TaskState
-from warrener.db.rows.tasks import TaskRow
+from warrener.model.ids import RunId
+from warrener.model.task_states import TaskState
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC
 from warrener_services.scheduler.state.workers.hosts import FAILURE_WINDOW, HostFailureHistory
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)

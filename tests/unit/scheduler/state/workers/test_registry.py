@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
+from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.state.workers.registry import WORKER_EXPIRY, WorkerRegistry
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)

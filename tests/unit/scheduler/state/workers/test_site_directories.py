@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import SchedulerDemand
+from warrener.model.site_location import SiteLocation
+from warrener.model.task_kinds import TaskKind
 from warrener.worker.host.site_inventory import get_site_dir_id
 
 

@@ -1,0 +1,1 @@
+"""Reads and writes the texts that people see: times, sizes, error messages and JSON."""

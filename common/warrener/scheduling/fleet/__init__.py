@@ -1,1 +1,0 @@
-"""Rules for a fleet of schedulers and workers: shard assignment and host quarantine."""

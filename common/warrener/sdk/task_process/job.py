@@ -1,0 +1,705 @@
+"""Calls the function of a job, in a process of its own that `warrener.sdk.job_main` has started.
+
+The worker describes the call as JSON in the variables `WARRENER_CALL_0`, `WARRENER_CALL_1` and so on, because a single
+variable is limited to 128 KiB:
+
+    function    `module:qualname`
+    kwargs      the encoded arguments
+    code        the directory of the extracted code package
+    values      the directory in which to store values
+    support     the directory with the stored values of the arguments, and with the list of the job's inputs
+    site        the site's directory
+    directory   the workflow's directory, if this host has it
+    is_private  whether the current directory is deleted after the job, instead of being the workflow's
+    is_strict   whether it is an error to leave a file there that is neither declared nor returned
+    is_item     whether the task is an item of a map
+    inputs      the declared inputs
+    outputs     the declared outputs
+    task        the run and the name of the task
+    pickle_key  see `warrener.sdk.pickling`
+    state_keys  see `warrener.sdk.state_encryption`; the first is that of the project
+    secrets     the names of the variables that have secrets
+    run, chain  the run, and the first run of its chain
+    journal     the directory of the chain's journal, if this host has it; see `warrener.sdk.watching.journal`
+    attempt     the name of the attempt there
+    writer      the name of the call there
+    is_dynamic     whether a workflow function has called the function
+    is_workflow_function   whether the function is a workflow; see `warrener.sdk.workflow_function.driver_process`
+
+The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
+`{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`, and also has
+the `own_variables` for which the job has not got its caller's value.
+"""
+
+from __future__ import annotations
+
+import importlib
+import importlib.machinery
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from warrener.sdk import task_run
+from warrener.sdk.caller.random_streams import separate_streams
+from warrener.sdk.conversion import describe_type, find_object, get_field_types
+from warrener.sdk.encoding import (
+    CHANGED_ARGUMENTS,
+    FAILURE_DIR,
+    FUNCTION_ARGUMENT,
+    STATE_ARGUMENT,
+    TAG,
+    VALUE,
+    VALUES_DIR,
+    VARIABLES_ARGUMENT,
+    SerializationError,
+    drop_hidden_arguments,
+    get_tag,
+)
+from warrener.sdk.introspection.signatures import read_signature
+from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
+from warrener.sdk.storage import ValueStore, list_tree
+from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
+from warrener.sdk.watching.audit_events import unwatched
+from warrener.sdk.watching.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.watching.side_effects import is_user_code
+
+if TYPE_CHECKING:
+    from warrener.sdk.caller.state import ImportValues
+    from warrener.sdk.task_process.job_effects import JobEffects
+
+CALL_ENV_PREFIX = "WARRENER_CALL_"
+ORIGINS_FILE = ".origins.json"
+"""The file of a code package that maps each of its files to the original path, from the workflow's directory."""
+CATALOG_FILE = ".catalog.json"
+"""The file of a code package with the `fingerprints` of its functions, and the contents of its `software` files."""
+PICKLED_MODULE = "__pickled__"
+"""The directory of a code package with the pickled functions. It takes the place of the module in their names."""
+COMMAND_LINE_FILE = ".command-line"
+"""The file of a code package with the pickled `sys.argv` of the program that has started the run, if one has."""
+EXECUTOR_SUFFIX = "_executor"
+"""Ends the name of a pickled function that an `Executor` calls. See `is_executor_call`."""
+BOOTSTRAP = """\
+import os, sys
+sys.path[:] = filter(None, sys.path)
+installed = next(filter(None, (finder.find_spec("warrener", None) for finder in sys.meta_path)), None)
+sys.path[:] = [sys.argv[1], *sys.path, sys.argv.pop(1) + "/fallback"]
+import warrener
+warrener.__path__.extend(installed and installed.submodule_search_locations or ())
+import warrener.core
+warrener.core.__path__.extend(path + "/core" for path in warrener.__path__[1:])
+if "WARRENER_PRELOAD" in os.environ:
+    from warrener.runner.function_server import main
+else:
+    from warrener.sdk.job_main import main
+del installed, os, warrener
+main()
+"""
+"""The script for `python -c`. Its argument is the directory with the worker's copy of this package.
+
+The rest of Warrener comes from the environment, if it is installed there. With `WARRENER_PRELOAD`, the process becomes
+a server for such jobs.
+"""
+
+_CLOCK_SLACK_S = 0.05
+"""How far the timestamps of files may lag behind the clock."""
+_MAX_MESSAGE_LENGTH = 4_000
+_MAX_NAMED_FILES = 3
+_VARARGS_FLAG = 0x04
+_ATTEMPT_VARIABLES = frozenset(
+    f"WARRENER_{name}" for name in ("TASK", "ATTEMPT", "OUTPUT", "PROGRESS", "LAST_PROGRESS", "CHECKPOINT", "RESUME")
+)
+"""The variables that differ between the calls of a run. A top level that reads one cannot be shared."""
+_LOCK_HINT = (
+    "Every task imports the module again, while its caller has locked this database. Open and close the connection "
+    "inside the tasks, or use read_only=True everywhere. "
+)
+_IMMUTABLE_TYPES = (str, bytes, int, float, bool, type(None))
+_SDK_DIR = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+
+
+class UndeclaredFileError(Exception):
+    """A function that is meant for the workflow's directory has left a file in a private one."""
+
+
+class _PackageFinder:
+    """Imports modules from the code package, even if the function adds its project to `sys.path`.
+
+    A module gets its original `__file__`, so that it finds the data files next to it. In a private directory, that of a
+    top-level module points there instead, so that it finds exactly the declared inputs, and a package has its own data.
+    """
+
+    def __init__(self, code: str, origins: dict[str, str], directory: str, *, is_private: bool) -> None:
+        self._code = code
+        self._origins = origins
+        self._directory = directory
+        self._is_private = is_private
+        self.on_import: Callable[[Any], None] | None = None
+        self.imports: ImportValues | None = None
+
+    def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
+        base = name.replace(".", "/")
+        file = next((file for file in (f"{base}/__init__.py", f"{base}.py") if file in self._origins), None)
+        spec: Any = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
+        if spec and file and not (self._is_private and "/" in file):
+            spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[file]))
+        if spec:
+            spec.loader = _PackageLoader(name, spec.loader.path, self)
+        return spec
+
+
+class _PackageLoader(importlib.machinery.SourceFileLoader):
+    """Executes a module with the constants of its caller's import, and reports it."""
+
+    def __init__(self, name: str, path: str, finder: _PackageFinder) -> None:
+        super().__init__(name, path)
+        self._finder = finder
+
+    def exec_module(self, module: Any) -> None:
+        imports = self._finder.imports
+        if imports is not None and any(name.startswith(f"{self.name}:") for name in imports.constants):
+            code: Any = self.get_code(self.name)
+            exec(code, vars(module), _Assignments(module, imports))  # noqa: S102
+        else:
+            super().exec_module(module)
+        if self._finder.on_import is not None:
+            self._finder.on_import(module)
+
+
+class _Assignments(MutableMapping[str, Any]):
+    """The namespace of a module, which passes what its top level assigns through `ImportValues.substitute`."""
+
+    def __init__(self, module: Any, imports: ImportValues) -> None:
+        self._variables: dict[str, Any] = vars(module)
+        self._prefix = f"{module.__name__}:"
+        self._imports = imports
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self._variables[name] = self._imports.substitute(self._prefix + name, value)
+
+    def __getitem__(self, name: str) -> Any:
+        return self._variables[name]
+
+    def __delitem__(self, name: str) -> None:
+        del self._variables[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._variables)
+
+    def __len__(self) -> int:
+        return len(self._variables)
+
+
+class FunctionCall:
+    """One call of a function."""
+
+    _effects: JobEffects
+    _finder: _PackageFinder
+    _watcher: FileWatcher
+    _directory_after_import: str
+
+    def __init__(self, request: dict[str, Any]) -> None:
+        self._request = request
+        task_run.process_run = request["run"]
+        add_keys(request.get("state_keys", ()))
+        self._code = request["code"]
+        self._arguments = os.path.join(request["support"], VALUES_DIR)
+        self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
+        self._decoder = Decoder(
+            self._store,
+            pickle_key=request["pickle_key"],
+            trusted_dir=os.path.join(self._code, VALUES_DIR),
+            trusts_all=is_executor_call(request["function"]),
+        )
+        self._is_private = request["is_private"]
+        self._started_s = time.time() - _CLOCK_SLACK_S
+        self._directory = os.getcwd()
+        self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
+        self._origins: dict[str, str] = {}
+        self.is_retryable = True
+        self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
+        self._returned: list[str] = []
+        self._inputs: list[str] = []
+        self._hidden: dict[str, dict[str, Any]] = {}
+        self._argument_paths: list[str] = []
+        self._list_changed_arguments: Callable[[], list[Any]] = list
+        self.notebook_classes: dict[str, Any] = {}
+        self.shared_generators: list[Any] = []
+        """The random generators of libraries that other calls have too, because they continue from the same import."""
+
+    def prepare(self, on_import: Callable[[Any], None] | None = None) -> FileWatcher:
+        """Prepare the process for the user's code, and return the watcher of its files.
+
+        `on_import` is called with each of the user's modules when it has been imported.
+        """
+        self._start_watching(on_import)
+        self._declare_files()
+        return self._watcher
+
+    def _start_watching(self, on_import: Callable[[Any], None] | None) -> None:
+        request = self._request
+        self._prepare_imports(on_import)
+        self._watcher = FileWatcher(request["directory"], request["site"])
+        if request["is_strict"]:
+            self._watcher.watch_existence_tests(self._code)
+
+    def _declare_files(self) -> None:
+        request = self._request
+        with unwatched(), open(os.path.join(request["support"], "inputs"), "rb") as file:
+            self._inputs = json.load(file)
+        self._watcher.declare([*request["inputs"], *request["outputs"]], [*self._inputs, *self._origins.values()])
+
+    def _guard_imports(self, refuse: Callable[[str], NoReturn]) -> None:
+        from warrener.sdk.task_process.job_effects import JobEffects  # Services import this module for its constants.
+
+        self._effects = JobEffects(self._request, self.locate_caller, refuse)
+        self._effects.guard_imports()
+
+    def import_for_others(self, imports_dir: str, refuse: Callable[[str], NoReturn]) -> str:
+        """Import the function, so that forked processes can `run` calls. Return why they must not, if so.
+
+        `imports_dir` has the values of the caller's import, if the calls take them.
+        """
+        from warrener.sdk.caller.state import ImportValues
+
+        with suppress(FileNotFoundError), open(os.path.join(self._code, CATALOG_FILE), "rb") as file:
+            if names := _ATTEMPT_VARIABLES.intersection(json.load(file).get("words", ())):
+                return f"a use of {min(names)}"
+        self._start_watching(None)
+        self.take_constants_from(ImportValues(imports_dir) if imports_dir else None)
+        self._guard_imports(refuse)
+        self.load_function()
+        self._directory_after_import = os.getcwd()
+        return "changed files or a started program" if self._effects.has_import_effects else ""
+
+    def _continue_from(self, imported: FunctionCall) -> None:
+        self._directory, self._origins, self._finder = imported._directory, imported._origins, imported._finder
+        self._watcher, self._effects = imported._watcher, imported._effects
+        self.shared_generators = imported.shared_generators
+        self._declare_files()
+        with unwatched():
+            self.take_constants_from(self.find_callers_imports())
+            self._effects.continue_with(self._request, self.locate_caller, _refuse)
+        os.chdir(imported._directory_after_import)
+
+    def load_function(self) -> Any:
+        """Import the function, and return it."""
+        function = self._load_function()
+        if self._request["is_dynamic"]:  # The caller has executed the decorators above `@task`.
+            function = getattr(find_decorated(function), "function", function)
+        plain = _unwrap(function)
+        if (code := getattr(plain, "__code__", None)) is not None:
+            self._location = f"{self.get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+        return function
+
+    def decode_hidden_argument(self, name: str) -> dict[str, Any]:
+        """Return the value of `STATE_ARGUMENT` or `VARIABLES_ARGUMENT`."""
+        if name not in self._hidden:
+            self._hidden[name] = self._decode_argument(None, name, self._request["kwargs"].get(name, {}))
+        return self._hidden[name]
+
+    def load_arguments(self, function: Any, watcher: FileWatcher) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and the keyword arguments of the call."""
+        plain = _unwrap(function)
+        code = getattr(plain, "__code__", None)
+        watcher.allow_reads()
+        nodes = drop_hidden_arguments(self._request["kwargs"])
+        kwargs = {
+            name: self._decode_argument(plain, name, node) for name, node in nodes.items() if not _is_left_out(node)
+        }
+        self._watch_arguments(plain, kwargs)
+        self._argument_paths = watcher.watch_call(kwargs)
+        if code is not None and "logging" in code.co_names:
+            importlib.import_module("logging")
+        configure_logging()
+        return bind_positional(getattr(function, "function", function), code, kwargs), kwargs
+
+    def _watch_arguments(self, function: Any, arguments: dict[str, Any]) -> None:
+        """Prepare `_list_changed_arguments`, if a workflow function has made the call."""
+        mutable = {name: value for name, value in arguments.items() if type(value) not in _IMMUTABLE_TYPES}
+        if mutable and self._request["is_dynamic"]:
+            from warrener.sdk.values.changed_arguments import ArgumentWatcher
+
+            nodes = self._request["kwargs"]
+            watcher = ArgumentWatcher(mutable, lambda name: self._decode_argument(function, name, nodes[name]))
+            self._list_changed_arguments = watcher.list_changes
+
+    def _take_caller_state(self) -> list[str]:
+        """Give this process the state of its caller. Return the variables for which it keeps another value."""
+        if self._request["kwargs"].keys().isdisjoint({STATE_ARGUMENT, VARIABLES_ARGUMENT}):
+            return []
+        from warrener.sdk.caller.state import take_state
+
+        digests = self.decode_hidden_argument(VARIABLES_ARGUMENT)
+        state = self.decode_hidden_argument(STATE_ARGUMENT)
+        try:
+            return take_state(digests, state, self.find_callers_imports(), is_private=self._is_private)
+        except SerializationError as error:
+            self.is_retryable = False
+            raise SerializationError(f"{self._location}: {error}") from None
+
+    def run(self, imported: FunctionCall | None = None) -> dict[str, Any]:
+        """Call the function, and return the job's answer. `imported` has done `import_for_others` in this process."""
+        request = self._request
+        placed = list_file_versions(self._directory) if request["is_strict"] else {}
+        given = list_file_versions(self._arguments)
+        if imported is None:
+            self.prepare()
+            self.take_constants_from(self.find_callers_imports())
+            self._guard_imports(_refuse)
+        else:
+            self._continue_from(imported)
+        watcher = self._watcher
+        self._effects.check_packaged_files(has_run=False)
+        function = self.load_function()
+        own_variables = self._take_caller_state()
+        args, kwargs = self.load_arguments(function, watcher)
+        separate_streams(request["task"].partition("/")[2], self._list_variables(function))
+        self._effects.start_call([os.path.join(self._directory, name) for name in self._inputs], self._argument_paths)
+        try:
+            result = function(*args, **kwargs)
+            del args, kwargs
+            if hasattr(type(result), "__await__"):
+                import asyncio
+
+                result = asyncio.run(_await(result))
+        finally:
+            files = watcher.finish()
+            self._effects.check_packaged_files(has_run=True)
+        if uncovered := self._effects.packaged.list_uncovered(self._inputs):
+            files["read"] = [*files.get("read", ()), *uncovered]
+        changes = self._list_changed_arguments()
+        self._list_changed_arguments = list  # This frees the arguments.
+        limit = INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
+        try:
+            encoder = self.create_encoder(self._store, self._capture_path)
+            node = encoder.encode(result, limit, name="result")
+        except SerializationError as error:
+            self.is_retryable = False
+            raise SerializationError(f"{self._location}: {error}") from None
+        if request["is_strict"]:
+            self._check_left_files(placed)
+        self._check_given_files(given)
+        if isinstance(node, (list, dict)):
+            from warrener.sdk.values.previews import add_previews
+
+            add_previews(node, result, limit // 4)
+        return {"result": add_changes(node, changes), "files": {**files, "own_variables": own_variables}}
+
+    def _list_variables(self, function: Any) -> list[object]:
+        """Return the global variables of the user's modules, and those that a pickled function has brought along."""
+        plain = getattr(function, "function", function)
+        names = (name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in self._origins)
+        namespaces = [getattr(plain, "__globals__", {}), *(vars(sys.modules[n]) for n in names if n in sys.modules)]
+        variables = [*self.shared_generators, *(value for namespace in namespaces for value in namespace.values())]
+        for cell in getattr(plain, "__closure__", None) or ():
+            with suppress(ValueError):  # It is empty.
+                variables.append(cell.cell_contents)
+        return variables
+
+    def _check_left_files(self, placed: dict[str, str]) -> None:
+        kept = [*self._request["outputs"], *(os.path.relpath(path, self._directory) for path in self._returned)]
+        left = [name for name in list_written_files(self._directory, placed) if not is_declared(name, kept)]
+        gone = [name for name in placed if not os.path.lexists(os.path.join(self._directory, name))]
+        changed = [f"deleted {name}" for name in gone if not is_declared(name, self._request["outputs"])]
+        changed += [f"changed {name}" for name in left if name in placed]
+        if changed:
+            self.is_retryable = False
+            raise UndeclaredFileError(
+                f"{self._location} {changed[0]}, but only in a copy, because its host cannot see the workflow's "
+                "directory; do that in a task with target='local', or write a new file and return its Path"
+            )
+        if left:
+            self.is_retryable = False
+            more = f" and {len(left) - _MAX_NAMED_FILES:,} more" if len(left) > _MAX_NAMED_FILES else ""
+            raise UndeclaredFileError(
+                f"{self._location} wrote {', '.join(left[:_MAX_NAMED_FILES])}{more}, but its host cannot see the "
+                "workflow's directory; return the Path, add it to outputs, or delete the file"
+            )
+
+    def _check_given_files(self, given: dict[str, str]) -> None:
+        """Raise `UndeclaredFileError` if the function has written to its copy of a file from a private directory."""
+        directory = os.path.realpath(self._arguments)
+        for name in list_written_files(directory, given):
+            if not any(_is_inside(os.path.join(directory, name), path) for path in self._returned):
+                self.is_retryable = False
+                raise UndeclaredFileError(
+                    f"{self._location} wrote {name.partition('/')[2]}, but has only a copy of what another task has "
+                    "returned from its private directory; write to a path of its own, and return that"
+                )
+
+    def locate_caller(self) -> str:
+        """Return the line of the user's code that is executing."""
+        frames = []
+        frame: Any = sys._getframe()  # noqa: SLF001
+        while frame is not None and not is_user_code(frame.f_code.co_filename, self._code):
+            frames += [] if is_internal(frame.f_code.co_filename) else [frame]
+            frame = frame.f_back
+        frame = frame or next(iter(frames), None)  # The workflow may come from an installed package.
+        return "" if frame is None else f"{self.get_display_name(frame.f_code.co_filename)}:{frame.f_lineno}"
+
+    def describe_error(self, error: BaseException) -> str:
+        """Return an exception's message, in which the paths of a private directory are relative."""
+        message = (_LOCK_HINT if _is_locked_at_import(error) else "") + _describe_error(error)
+        return message.replace(f"{self._directory}/", "") if self._is_private else message
+
+    def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
+        """Return the answer of a call that has raised an exception, and the text for its log."""
+        message = self.describe_error(error)
+        details = self.format_traceback(error) if self.is_retryable else f"{message}\n"
+        store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
+        answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
+        exception = self.encode_exception(error, details, store)
+        if changes := self._list_changed_arguments():  # The caller may catch the exception, and go on.
+            exception[CHANGED_ARGUMENTS] = changes
+        return {**answer, "exception": exception}, details
+
+    def encode_exception(self, error: BaseException, traceback_text: str, store: ValueStore) -> dict[str, Any]:
+        """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""
+        from warrener.sdk.exceptions import encode_exception
+
+        return encode_exception(error, traceback_text, self.create_encoder(store), secrets=self._secrets)
+
+    def create_encoder(self, store: ValueStore, capture_path: Callable[[Any], Any] = lambda _: None) -> Encoder:
+        """Return the encoder for what the function returns or raises."""
+        key = get_job_key(is_for_caller=is_executor_call(self._request["function"]))
+        return Encoder(store, capture_path=capture_path, pickle_key=self._request["pickle_key"], secret_key=key)
+
+    def _prepare_imports(self, on_import: Callable[[Any], None] | None) -> None:
+        if not self._is_private:
+            os.chdir(self._request["directory"])
+            self._directory = os.environ["PWD"] = os.getcwd()
+        path = os.path.join(self._code, ORIGINS_FILE)
+        if os.path.exists(path):
+            with open(path, "rb") as file:
+                self._origins = json.load(file)
+        own = {name.partition("/")[0].removesuffix(".py") for name in self._origins}
+        for package in filter(sys.modules.__contains__, own):  # A standard module with the same name is loaded.
+            for name in [name for name in sys.modules if name.partition(".")[0] == package]:
+                del sys.modules[name]
+        sys.path.insert(1, self._code)
+        finder = _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private)
+        finder.on_import = on_import
+        sys.meta_path.insert(0, finder)
+        self._finder = finder
+        sys.argv[:] = self._read_command_line()
+
+    def take_constants_from(self, imports: ImportValues | None) -> None:
+        """Let the modules that are imported from now on take the constants of another import."""
+        self._finder.imports = imports
+
+    def find_callers_imports(self) -> ImportValues | None:
+        """Return the values of the caller's import, unless the job is to keep its own."""
+        directory = self.decode_hidden_argument(STATE_ARGUMENT).get("imports")
+        if not (directory and self._request["journal"]):  # A job on another host has no journal.
+            return None
+        from warrener.sdk.caller.state import ImportValues
+
+        return ImportValues(directory)
+
+    def _read_command_line(self) -> list[str]:
+        if not os.path.exists(path := os.path.join(self._code, COMMAND_LINE_FILE)):
+            return [self._request["function"].partition(":")[0] + ".py"]
+        from warrener.sdk.pickling import load_with_references
+
+        with open(path, "rb") as file:
+            try:
+                return [*load_with_references(file.read())]
+            except SerializationError as error:
+                self.is_retryable = False
+                raise SerializationError(f"the command line of the run cannot be loaded: {error}") from None
+
+    def _load_function(self) -> Any:
+        module, _, name = self._request["function"].partition(":")
+        if module != PICKLED_MODULE:
+            return find_object(self._request["function"])
+        wanted = name.partition("_")[0]
+        found = get_python_tag()
+        if wanted != found:
+            self.is_retryable = False
+            raise SerializationError(
+                f"the function was pickled by {wanted}, but this job runs {found}; "
+                "use an environment with the same version, or move the function to the top level of a module"
+            )
+        if FUNCTION_ARGUMENT in self._request["kwargs"]:
+            from warrener.sdk.pickling import load_with_references
+
+            data = self._decode_argument(None, "function", self._request["kwargs"][FUNCTION_ARGUMENT])
+            function, classes = load_with_references(data)
+        else:
+            with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
+                function, classes = importlib.import_module("pickle").loads(decrypt(file.read()))
+        self.notebook_classes = classes
+        vars(sys.modules["__main__"]).update(classes)  # Values refer to the classes of a notebook by these names.
+        return function
+
+    def _decode_argument(self, function: Any, name: str, node: Any) -> Any:
+        try:
+            return decode_argument(function, name, node, self._decoder)
+        except SerializationError as error:
+            self.is_retryable = False
+            raise SerializationError(f"{self._location}: argument {name}: {error}") from None
+
+    def _capture_path(self, path: Any) -> dict[str, Any] | None:
+        """Store the file or directory at a returned path if the caller cannot see it. Any other is only a name."""
+        full = os.path.abspath(path)
+        if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
+            return None
+        if any(_is_inside(full, os.path.realpath(store)) for store in (self._store.directory, self._arguments)):
+            self._returned.append(full)
+            return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
+        if self._is_private and _is_inside(full, self._directory):
+            self._returned.append(full)
+            # An absolute path in the private directory would differ in every attempt, and so would cache keys.
+            original = {} if os.path.isabs(path) else {"path": str(path)}
+            return {TAG: "file", VALUE: self._store.add_path(full, link=True), **original}
+        sees_project = self._request["directory"] and os.path.isdir(self._request["directory"])
+        if not sees_project and self._is_new(full):
+            return {TAG: "file", VALUE: self._store.add_path(full, link=False), "path": str(path)}
+        self._effects.note_returned(full)
+        return None
+
+    def _is_new(self, path: str) -> bool:
+        """Return whether the task has written a file, or everything in a directory."""
+        if os.stat(path).st_ctime < self._started_s:
+            return False
+        entries = (os.path.join(os.path.dirname(path), name) for name in list_tree(path))
+        return all(os.lstat(entry).st_ctime >= self._started_s for entry in entries)
+
+    def get_display_name(self, path: str) -> str:
+        """Return the path of a source file as the user knows it."""
+        name = os.path.relpath(path, self._code) if _is_inside(path, self._code) else path
+        return self._origins.get(name, name)
+
+    def format_traceback(self, error: BaseException) -> str:
+        """Return a traceback without the frames of this package, and with the user's own file names."""
+        import traceback
+
+        summary = traceback.TracebackException.from_exception(error)
+        pending: list[Any] = [summary]
+        while pending:
+            item = pending.pop()
+            frames = [frame for frame in item.stack if not is_internal(frame.filename)]
+            if item is summary:  # An `async def` function is called by the event loop.
+                while frames and f"{os.sep}asyncio{os.sep}" in frames[0].filename:
+                    del frames[0]
+            item.stack[:] = frames
+            pending += filter(None, (item.__cause__, item.__context__, *(getattr(item, "exceptions", None) or ())))
+        # The names are replaced last, so that the source lines come from the package and not from an edited file.
+        text = "".join(summary.format())
+        for name, origin in self._origins.items():
+            text = text.replace(f'File "{os.path.join(self._code, name)}"', f'File "{origin}"')
+        return text
+
+
+def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> Any:
+    """Return the value of one entry of a job's `kwargs`. Plain data gets the type that the function annotates."""
+    if function is not None and get_tag(node) in ("data", "parameter") and "as" not in node:
+        node = {**node, "as": describe_type(get_field_types(function).get(name))}
+    return decoder.decode_definition(node)
+
+
+def add_changes(result: Any, changes: list[Any]) -> Any:
+    """Return an encoded result with what its task has changed in its arguments, so that a cached one has that too."""
+    return {TAG: "result", VALUE: result, CHANGED_ARGUMENTS: changes} if changes else result
+
+
+def _is_left_out(node: Any) -> bool:
+    """Return whether an argument is a parameter without a value, whose default the function computes."""
+    return get_tag(node) == "data" and node.get("is_computed", False) and node[VALUE] is None
+
+
+def find_decorated(found: Any) -> Any:
+    """Return the task or the workflow inside the decorators above it, or None if there is none."""
+    while found is not None and type(found).__module__ != "warrener.sdk.decorators":
+        found = getattr(found, "__wrapped__", None) or getattr(found, "__func__", None)
+    return found
+
+
+def _unwrap(function: Any) -> Any:
+    while hasattr(function, "__wrapped__"):
+        function = function.__wrapped__
+    return function
+
+
+def _refuse(message: str) -> NoReturn:
+    """Fail the job at once. The user's code could catch an exception."""
+    sys.stderr.write(f"{message}\n")
+    write_answer({"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": False})
+    os._exit(1)
+
+
+def is_executor_call(function: str) -> bool:
+    """Return whether a job's `function` says that the submitting program has encoded and sent all of its arguments."""
+    return function.startswith(f"{PICKLED_MODULE}:") and function.endswith(EXECUTOR_SUFFIX)
+
+
+def get_python_tag() -> str:
+    """Return how the name of a pickled function starts, since only the same version of Python can load it."""
+    return f"python{sys.version_info[0]}.{sys.version_info[1]}"
+
+
+def bind_positional(function: Any, code: Any, kwargs: dict[str, Any]) -> tuple[Any, ...]:
+    """Remove and return those of a call's arguments that cannot be passed by name, such as the list for `*args`."""
+    if code is None or not (code.co_posonlyargcount or code.co_flags & _VARARGS_FLAG):
+        return ()
+    import inspect
+
+    signature = read_signature(function)
+    named = {name for name, item in signature.parameters.items() if item.kind is not item.VAR_KEYWORD}
+    bound = inspect.BoundArguments(signature, {name: kwargs.pop(name) for name in named.intersection(kwargs)})
+    bound.apply_defaults()
+    kwargs.update(bound.kwargs)
+    return bound.args
+
+
+async def _await(awaitable: Any) -> Any:
+    return await awaitable
+
+
+def _is_inside(path: str, directory: str) -> bool:
+    return f"{path}{os.sep}".startswith(f"{directory.rstrip(os.sep)}{os.sep}")
+
+
+def _shorten(text: str, length: int) -> str:
+    return text.encode("utf-8", "replace").decode()[:length]
+
+
+def is_internal(filename: str) -> bool:
+    """Return whether a source file is one that tracebacks leave out."""
+    return _is_inside(filename, _SDK_DIR) or filename.startswith("<frozen importlib") or filename == importlib.__file__
+
+
+def configure_logging() -> None:
+    """Apply `show_own_records` if the user's code has imported `logging`."""
+    if "logging" in sys.modules:
+        from warrener.sdk.caller.task_logging import show_own_records
+
+        show_own_records()
+
+
+def _is_locked_at_import(error: BaseException) -> bool:
+    """Return whether the top level of a module has failed to open a DuckDB database that another process has."""
+    import traceback
+
+    if "duckdb" not in type(error).__module__ or "Could not set lock" not in str(error):
+        return False
+    return any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+def _describe_error(error: BaseException) -> str:
+    import traceback
+
+    summary = traceback.TracebackException(type(error), error, None)
+    summary.__notes__ = None
+    message = list(summary.format_exception_only())[-1].strip()
+    return message.removeprefix("warrener.sdk.encoding.").removeprefix(f"{__name__}.UndeclaredFileError: ")
+
+
+def write_answer(answer: dict[str, Any], path: str = "") -> None:
+    """Write the answer of a job to a path, by default `WARRENER_OUTPUT`."""
+    with open(path or os.environ["WARRENER_OUTPUT"], "wb") as file:
+        file.write(json.dumps(answer, separators=(",", ":")).encode())

@@ -1,0 +1,1 @@
+"""Turns arguments and results into their stored form, and back."""

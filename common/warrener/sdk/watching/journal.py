@@ -1,0 +1,324 @@
+"""Records which calls of a chain of runs have written which files.
+
+In the project, a path is only a name: Warrener keeps no copy of what a call has written there. It keeps the file's
+*signature* instead, which changes with every write. That answers three questions:
+
+- Has the run itself changed an input of a finished call, or has somebody else? Only the latter repeats the call.
+- Are the files of a finished call still as the run has left them?
+- Would code that is executed again destroy what a call has made? See `warrener.sdk.watching.side_effects`.
+
+The journal is a directory at the site. While an attempt runs, it has a file there with the paths that it may write,
+each with its signature before. The worker lists the paths that the job names, and a function adds those that Python is
+seen to use. When the attempt has ended, however that happened, the worker moves the paths that have changed to the file
+`writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
+"""
+
+from __future__ import annotations
+
+import binascii
+import json
+import os
+import stat
+from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
+from json.encoder import encode_basestring_ascii as _quote
+from typing import Any, NamedTuple
+
+Signature = Any
+"""The inode, size and modification time of a file as a list, only the inode for a directory, or None for neither."""
+
+FUNCTION = "workflow"
+"""The writer of what the workflow function or the top level of a module has written."""
+STILL_OPEN = "open"
+"""Takes the place of the signature of a file that may still be written to."""
+
+# How an attempt uses a path. If it does so in several ways, the latest in this order counts.
+NAMED = "named"
+READ = "read"
+CREATED = "created"
+UPDATED = "updated"
+"""Changed in place, like a database."""
+APPENDED = "appended"
+REPLACED = "replaced"
+"""Overwritten or deleted."""
+_USES = (NAMED, READ, CREATED, UPDATED, APPENDED, REPLACED)
+SPAWNED = "spawned"
+"""The attempt has started another program, which may write what Python has only read."""
+RETURNED = "returned"
+IMPORTED = "imported"
+"""Written by the top level of a module, which every job executes."""
+
+CALLS_FILE = "calls"
+"""See `warrener.sdk.workflow_function.omitted_calls`."""
+
+_SQLITE_HEADER = b"SQLite format 3\0"
+_TAIL_BYTES = 4096
+_WRITES_FILE = "writes"
+_READS_FILE = "reads"
+_ATTEMPT_PREFIX = "attempt-"
+
+
+class Write(NamedTuple):
+    """One change to a path.
+
+    Attributes:
+        writer: The signature of the call, or `FUNCTION`.
+        use: How the path was written.
+        signature: The signature afterwards, or `STILL_OPEN`.
+        attempt: The attempt of the call, whose name starts with its run.
+    """
+
+    writer: str
+    use: str
+    signature: Signature
+    attempt: str = ""
+
+
+def exists(path: str) -> bool:
+    """Return what `os.path.lexists` does, but sooner for a new file, because no exception is involved."""
+    return "\0" not in path and os.access(path, os.F_OK, follow_symlinks=False)
+
+
+def get_signature(path: str) -> Signature:
+    """Return the signature of a path, without following a symbolic link."""
+    try:
+        stats = os.lstat(path)
+    except (OSError, ValueError):
+        return None
+    if stat.S_ISDIR(stats.st_mode):
+        return [stats.st_ino]
+    return [stats.st_ino, stats.st_size, stats.st_mtime_ns]
+
+
+def is_file(signature: Signature) -> bool:
+    """Return whether a signature is that of something other than a directory."""
+    return signature is not None and len(signature) > 1
+
+
+def iter_tree(path: str) -> Iterator[str]:
+    """Yield a path and everything below it."""
+    yield path
+    for parent, directories, files in os.walk(path):
+        for name in (*directories, *files):
+            yield os.path.join(parent, name)
+
+
+def append_lines(path: str, lines: Iterable[Any]) -> None:
+    """Append JSON lines to a private file in one write, so that those of other processes cannot come between them."""
+    if text := "".join(f"\n{json.dumps(line)}" for line in lines):  # The break ends a line that a crash has cut short.
+        _append(path, text)
+
+
+def _append(path: str, text: str) -> None:
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    try:
+        descriptor = os.open(path, flags, 0o600)
+    except FileNotFoundError:
+        os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+        descriptor = os.open(path, flags, 0o600)
+    try:
+        os.write(descriptor, text.encode())
+    finally:
+        os.close(descriptor)
+
+
+def read_lines(path: str) -> list[Any]:
+    """Return the complete lines of a file of `append_lines`, or nothing if it does not exist."""
+    lines = []
+    with suppress(FileNotFoundError), open(path, "rb") as file:
+        for line in file:
+            with suppress(ValueError):
+                lines.append(json.loads(line))
+    return lines
+
+
+class Writes:
+    """What a journal said at one moment. All paths are real and absolute."""
+
+    def __init__(self, by_path: dict[str, list[Write]]) -> None:
+        self.by_path = by_path
+
+    def without_results_of(self, run: str) -> Writes:
+        """Leave out the files that the calls of a linked run have made again. Their readers may have to run again."""
+
+        def is_result(write: Write) -> bool:
+            return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.signature)
+
+        return Writes({path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()})
+
+    def list_calls(self, path: str) -> set[str]:
+        """Return the calls that have written a path."""
+        return {write.writer for write in self.by_path.get(path, ())} - {FUNCTION}
+
+    def is_left_by_calls(self, path: str) -> bool:
+        """Return whether a path is as the chain's calls have left it.
+
+        A file to which they only append, or which they update in place, holds state that other runs add to as well. It
+        counts as long as it is the same file, and still has room for what they have appended.
+        """
+        now = get_signature(path)
+        writes = self._list_call_writes(path)
+        if now is None:
+            ended = [write for write in writes if write.signature != STILL_OPEN]
+            if ended and ended[-1].signature is None:
+                return True
+            parent = os.path.dirname(path)  # A call may have moved the whole directory.
+            return get_signature(parent) is None and self.is_left_by_calls(parent)
+        if any(write.signature in (now, STILL_OPEN) for write in writes):
+            return True
+        uses = {write.use for write in writes}
+        is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
+        if not is_state or (last := writes[-1].signature) is None or last[0] != now[0]:
+            return False
+        return UPDATED in uses or now[1:2] >= last[1:2]
+
+    def find_undone_calls(self, needed_logs: Container[str] = ()) -> dict[str, str]:
+        """Return the calls whose files have been changed or deleted since, each with one of these files.
+
+        People rotate and delete logs, so a file to which calls have only appended counts only among `needed_logs`.
+        """
+        undone = {}
+        for path in self.by_path:
+            writes = self._list_call_writes(path)
+            is_log = all(write.use == APPENDED for write in writes)
+            if (not is_log or path in needed_logs) and not self.is_left_by_calls(path):
+                undone.update(dict.fromkeys(self.list_calls(path), path))
+        return undone
+
+    def _list_call_writes(self, path: str) -> list[Write]:
+        return [write for write in self.by_path.get(path, ()) if write.writer != FUNCTION]
+
+
+class Journal:
+    """The journal of one chain of runs. Its directory is created by the first write. The methods block on disk I/O."""
+
+    def __init__(self, directory: str) -> None:
+        self.directory = directory
+
+    def note(self, attempt: str, writer: str, paths: Iterable[str], use: str) -> None:
+        """Record that an attempt is about to use some real, absolute paths."""
+        lines = []
+        for path in paths:
+            signature = get_signature(path)
+            tail = _hash_tail(path, signature[1]) if use == NAMED and is_file(signature) else None
+            lines.append([path, writer, use, signature, tail])
+        append_lines(self._locate(attempt), lines)
+
+    def note_one(self, attempt: str, writer: str, path: str, use: str) -> None:
+        """Do what `note` does for one path. A task may create thousands of files, so that case is made fast."""
+        if exists(path):
+            self.note(attempt, writer, [path], use)
+        else:
+            _append(self._locate(attempt), f'\n[{_quote(path)}, {_quote(writer)}, "{use}", null, null]')
+
+    def add(self, writes: Iterable[tuple[str, Write]]) -> None:
+        """Record changes to paths."""
+        append_lines(os.path.join(self.directory, _WRITES_FILE), ([path, *write] for path, write in writes))
+
+    def add_reads(self, reader: str, signatures: dict[str, Signature]) -> None:
+        """Record the files that a call has read, if its inputs are not recorded like those of a job."""
+        append_lines(os.path.join(self.directory, _READS_FILE), ([reader, *item] for item in signatures.items()))
+
+    def find_outdated_readers(self, writes: Writes) -> dict[str, str]:
+        """Return the calls from `add_reads` with a file that somebody else has changed since, each with that file."""
+        lines = read_lines(os.path.join(self.directory, _READS_FILE))
+        latest = {(reader, path): signature for reader, path, signature in lines}
+        return {
+            reader: path
+            for (reader, path), signature in latest.items()
+            if get_signature(path) != signature and not writes.is_left_by_calls(path)
+        }
+
+    def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
+        """Record what an attempt that has ended has changed.
+
+        Args:
+            attempt: The name of the attempt.
+            writer: The signature of its call.
+            outputs: The paths that its declared outputs match.
+
+        Returns:
+            The paths that it has changed or returned, each with its use.
+        """
+        lines = read_lines(self._locate(attempt))
+        before: dict[str, Signature] = {}
+        uses: dict[str, str] = {}
+        returned = {}
+        tails: dict[str, int | None] = {}
+        has_spawned = any(line[2] == SPAWNED for line in lines)
+        for path, _, use, signature, tail in lines:
+            if use == RETURNED:
+                returned[path] = RETURNED
+            elif use != SPAWNED:
+                before.setdefault(path, signature)
+                tails.setdefault(path, tail)
+                uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
+        named = [path for path, use in uses.items() if use == NAMED and not is_file(before[path])]
+        for path in (*_list_new_entries(named, before), *outputs):
+            before.setdefault(path, None)
+            uses.setdefault(path, NAMED)
+        writes = {}
+        for path, use in uses.items():
+            after = get_signature(path)
+            # If the function has only read a file, somebody else has changed it.
+            if after != before[path] and (use != READ or has_spawned):
+                found = _infer_use(path, before[path], tails.get(path)) if use in (NAMED, READ) else use
+                is_product = found == APPENDED and path in returned  # A log would not be returned.
+                writes[path] = Write(writer, REPLACED if is_product else found, after, attempt)
+        self.add(writes.items())
+        with suppress(FileNotFoundError):
+            os.unlink(self._locate(attempt))
+        return {**{path: write.use for path, write in writes.items()}, **returned}
+
+    def load(self) -> Writes:
+        """Return what has been written so far, including what running attempts are known to be writing."""
+        running = []
+        with suppress(FileNotFoundError):  # These come first, because an attempt may end meanwhile.
+            for name in os.listdir(self.directory):
+                if name.startswith(_ATTEMPT_PREFIX):
+                    running += read_lines(os.path.join(self.directory, name))
+        by_path: dict[str, list[Write]] = {}
+        for path, *fields in read_lines(os.path.join(self.directory, _WRITES_FILE)):
+            by_path.setdefault(path, []).append(Write(*fields))
+        for path, writer, use, *_ in running:
+            if use in (CREATED, UPDATED, APPENDED, REPLACED):
+                by_path.setdefault(path, []).append(Write(writer, use, STILL_OPEN))
+        return Writes(by_path)
+
+    def _locate(self, attempt: str) -> str:
+        return f"{self.directory}/{_ATTEMPT_PREFIX}{attempt}"
+
+
+def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -> list[str]:
+    """Return what has appeared in some directories, all of whose earlier entries are `known`."""
+    new: list[str] = []
+    for directory in directories:
+        with suppress(OSError):
+            paths = (os.path.join(directory, name) for name in os.listdir(directory))
+            new += (entry for path in paths if path not in known for entry in iter_tree(path))
+    return new
+
+
+def _infer_use(path: str, before: Signature, tail: int | None) -> str:
+    """Return how a program that Python does not see has written a path. `tail` is its earlier `_hash_tail`."""
+    after = get_signature(path)
+    if before is None:
+        return CREATED
+    if not (is_file(before) and is_file(after) and before[0] == after[0]):
+        return REPLACED
+    if _read_part(path, 0, min(after[1], len(_SQLITE_HEADER))) == _SQLITE_HEADER:
+        return UPDATED
+    return APPENDED if after[1] > before[1] and _hash_tail(path, before[1]) == tail else REPLACED
+
+
+def _hash_tail(path: str, end: int) -> int:
+    """Return a checksum of the bytes of a file just before an offset."""
+    start = max(0, end - _TAIL_BYTES)
+    return binascii.crc32(_read_part(path, start, end - start))
+
+
+def _read_part(path: str, start: int, size_bytes: int) -> bytes:
+    if size_bytes:  # Opening a named pipe, which has no size, would disturb its writer.
+        with suppress(OSError), open(path, "rb") as file:
+            return os.pread(file.fileno(), size_bytes, start)
+    return b""

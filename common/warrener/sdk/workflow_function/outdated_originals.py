@@ -1,0 +1,391 @@
+"""Fails a workflow function that uses the original of an argument which a task has changed in its own copy.
+
+In plain Python, the function would see that change. Once it has waited for such a call, the changed objects are
+*outdated*, and it must not pass them on, return them or read them. As long as any of them is still referenced, a trace
+function sees each variable that the user's code loads, and follows the attributes and subscripts after it. So `rows =
+clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken, or `order.name` if
+the task has only assigned `order.total`. What was made from the original before the call counts too, if it follows its
+changes: a view, an iterator, a bound method, or an array with the same memory.
+"""
+
+from __future__ import annotations
+
+import gc
+import operator
+import sys
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
+from contextlib import suppress
+from functools import lru_cache
+from types import BuiltinMethodType, CodeType, FrameType, FunctionType, GeneratorType, MethodWrapperType, ModuleType
+from typing import Any, NamedTuple, NoReturn
+
+from warrener.sdk.introspection.user_modules import is_user_module
+from warrener.sdk.values.changed_arguments import MAX_CHANGES, list_parts
+
+_MAX_SEARCHED_PARTS = 100
+_SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
+_LOADS = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL", "LOAD_NAME")
+_CONSTANTS = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
+_IGNORED = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "LOAD_FAST_AND_CLEAR", "TO_BOOL")
+_BLIND_METHODS = frozenset({"append", "extend", "insert", "keys", "clear", "update"})
+"""The methods of a collection that do not look at what it has."""
+_KEY_FUNCTIONS = frozenset({"list", "tuple", "set", "sorted", "enumerate", "zip"})
+"""The functions that see only the keys of a dictionary."""
+_ARRAY_SHAPES = frozenset({"shape", "dtype", "ndim", "size"})
+_VIEWS = (KeysView, ValuesView, ItemsView, Iterator, BuiltinMethodType, MethodWrapperType)
+_OPERATORS = {"+": operator.add, "-": operator.sub, "*": operator.mul}
+_MISSING = object()
+
+
+class _Step(NamedTuple):
+    """An instruction, without the differences between versions of Python."""
+
+    action: str
+    operand: Any = None
+
+
+class _Original(NamedTuple):
+    """An outdated object. `names` are the attributes or keys that the task has assigned or deleted, if known."""
+
+    value: Any
+    change: str
+    names: set[str] | None
+
+
+class OutdatedOriginals:
+    """The outdated objects of one workflow function. `abort` fails its run with a message, for the current line."""
+
+    def __init__(self, abort: Callable[[str], NoReturn]) -> None:
+        self._abort = abort
+        self._outdated: dict[int, _Original] = {}
+        self._harmless: dict[int, tuple[Any, int]] = {}
+        """The large collections that hold nothing outdated, each with its length."""
+        self._events = 0
+
+    def add(self, task: str, arguments: Mapping[str, Any], changes: Iterable[Sequence[Any]]) -> None:
+        """Note the result of `ArgumentWatcher.list_changes` for a call with these arguments."""
+        for name, *way in (change for change in changes if change[0] in arguments):
+            names = way.pop() if way and isinstance(way[-1], list) else None
+            values = [arguments[name]]
+            for step in way:
+                values = [part for value in values for part in _follow(value, step)]
+            change = f"{task} has changed its argument {name}"
+            if None in way or (names is None and any(len(list_parts(one) or ()) > MAX_CHANGES for one in values)):
+                change += f" (if more than {MAX_CHANGES} parts change, all count as changed)"
+            for value in (value for value in values if type(value) not in _SCALARS):
+                earlier = self._outdated[id(value)].names if id(value) in self._outdated else ()
+                known = None if names is None or earlier is None else {*names, *earlier}
+                self._outdated[id(value)] = _Original(value, change, known)
+            self._events += len(values)
+        self._harmless.clear()
+
+    def check(self, value: Any, use: str) -> None:
+        """Fail the run if a value is outdated, or holds something that is. `use` says what is done with it."""
+        if self._outdated and (change := self._find(value)):
+            sys.settrace(None)
+            self._abort(
+                f"{change}, but only in its own copy, and the workflow {use}. Let the task return the changed value, "
+                "and use only that, as in rows = clean(rows); or, if the change is not meant for the caller, "
+                "write @task(private_arguments=True)"
+            )
+
+    def watch(self) -> None:
+        """Check from now on what the user's code reads in this thread."""
+        if not self._outdated:
+            return
+        sys.settrace(self._enter)  # Beside a tool of `sys.monitoring`, a frame gets no opcodes if it asks before this.
+        frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
+        while frame is not None:
+            if _is_users(frame):
+                frame.f_trace = self._trace
+                frame.f_trace_opcodes = True
+            frame = frame.f_back
+
+    def _enter(self, frame: FrameType, _event: str, _argument: Any) -> Any:
+        if not _is_users(frame):
+            return None
+        values = [*frame.f_locals.values(), *map(frame.f_globals.get, frame.f_code.co_names)]
+        has_code = any(isinstance(value, (ModuleType, type)) and _is_users_code(value) for value in values)
+        if not (has_code or frame.f_code.co_name.startswith("<") or self._find(values)):
+            return None
+        frame.f_trace = self._trace
+        frame.f_trace_opcodes = True
+        return self._trace
+
+    def _trace(self, frame: FrameType, event: str, _argument: Any) -> Any:
+        if event == "line":
+            self._forget_unreferenced()
+        elif event == "opcode":
+            steps, positions = _list_steps(frame.f_code)
+            for position in positions.get(frame.f_lasti, ()):
+                self._check_load(frame, steps, position)
+        return self._trace
+
+    def _forget_unreferenced(self) -> None:
+        self._events += 1
+        if self._events >= len(self._outdated):
+            self._events = 0
+            for key in [*self._outdated]:  # A holder comes before its parts, and releases them.
+                if not (_is_shared(self._outdated[key], 0) or _has_shared_base(self._outdated[key].value)):
+                    del self._outdated[key]
+            if not self._outdated:
+                self._harmless.clear()
+                sys.settrace(None)
+
+    def _check_load(self, frame: FrameType, steps: Sequence[_Step], position: int) -> None:
+        variables = frame.f_locals
+
+        def read(step: _Step) -> Any:
+            if step.action != "load":
+                return step.operand if step.action == "constant" else _MISSING
+            return variables[step.operand] if step.operand in variables else frame.f_globals.get(step.operand, _MISSING)
+
+        value = {**variables} if steps[position].operand == "locals" else read(steps[position])
+        end = position + 1
+        while type(value) not in _SCALARS:
+            action, key, following = _read_access(value, steps, end, read)
+            original = self._outdated.get(id(value))
+            if original and not self._admit(original, key, is_store=action == "store"):
+                break
+            if not original and not _is_array(value) and self._find_viewed(value):
+                break
+            if action == "store":
+                return
+            if action == "attribute" and _is_array(value) and key not in _ARRAY_SHAPES:
+                break
+            part = _get_attribute(value, key) if action == "attribute" else _get_item(value, key)
+            if action == "attribute" and part is _MISSING:
+                return  # A method of the user's is traced itself.
+            if part is _MISSING:
+                if not original and _is_blind(value, steps, position, end):
+                    return
+                break
+            value = part
+            end = following
+        self.check(value, f"now reads the unchanged original through {steps[position].operand}")
+
+    def _admit(self, original: _Original, name: Any, *, is_store: bool) -> bool:
+        """Return whether a part of an outdated object may be used. One that is assigned is up to date from then on."""
+        if original.names is None or type(name) is not str:
+            return False
+        if is_store:
+            original.names.discard(name)
+            if not original.names:
+                del self._outdated[id(original.value)]
+        return name not in original.names
+
+    def _find_viewed(self, value: Any) -> str:
+        """Return the description of the change of an outdated object that a value is a view of, if there is one."""
+        if _is_array(value):
+            overlaps = sys.modules["numpy"].shares_memory
+            arrays = (one for one in self._outdated.values() if _is_array(one.value))
+            return next((one.change for one in arrays if overlaps(one.value, value)), "")
+        if type(value) is GeneratorType:  # Only the source of a generator expression is out of the trace's sight.
+            source = value.gi_frame and value.gi_frame.f_locals.get(".0")  # A list itself, or else its iterator.
+            return self._outdated[id(source)].change if id(source) in self._outdated else self._find_viewed(source)
+        if type(value).__module__ != "builtins" or not isinstance(value, _VIEWS):
+            return ""
+        for viewed in gc.get_referents(value):
+            if id(viewed) in self._outdated:
+                return self._outdated[id(viewed)].change
+        return ""
+
+    def _find(self, root: Any) -> str:
+        """Return the description of the change of an outdated object in a value, if there is one."""
+        pending = [root]
+        visited: dict[int, Any] = {}
+        large: dict[int, tuple[Any, int]] = {}
+        while pending:
+            value = pending.pop()
+            if id(value) in self._outdated:
+                return self._outdated[id(value)].change
+            if type(value) in _SCALARS or id(value) in visited:
+                continue
+            visited[id(value)] = value
+            if change := self._find_viewed(value):
+                return change
+            is_collection = isinstance(value, (list, tuple, dict, set))
+            if is_collection and id(value) in self._harmless and self._harmless[id(value)][1] == len(value):
+                continue
+            parts = value if is_collection else list_parts(value) or ()
+            parts = parts.values() if isinstance(parts, dict) else parts
+            pending += () if _SCALARS.issuperset(map(type, parts)) else parts
+            if is_collection and len(value) > _MAX_SEARCHED_PARTS:
+                large[id(value)] = value, len(value)
+        self._harmless.update(large)
+        return ""
+
+
+def is_referenced(arguments: Any, name: Any, depth: int = 2) -> bool:
+    """Return whether anything but a collection refers to one of its values, or may refer to a part of that."""
+    if type(arguments[name]) in _SCALARS:
+        return False
+    if _is_shared(arguments, name):
+        return True
+    value = arguments[name]
+    if _has_shared_base(value):
+        return True
+    if not depth or type(value) not in (list, tuple, dict):
+        return list_parts(value) is not None
+    keys = value if isinstance(value, dict) else range(len(value))
+    return any(is_referenced(value, key, depth - 1) for key in keys)
+
+
+def _is_shared(holder: Any, key: Any) -> bool:
+    """Return whether an item has other references than that of its holder, and the one for this call."""
+    return sys.getrefcount(holder[key]) > 2  # noqa: PLR2004
+
+
+def _is_array(value: Any) -> bool:
+    return isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ()))
+
+
+def _has_shared_base(value: Any) -> bool:
+    """Return whether a value is a view of an array to which something else refers."""
+    return _is_array(value) and value.base is not None and sys.getrefcount(value.base) > 2  # noqa: PLR2004
+
+
+def _is_users(frame: FrameType) -> bool:
+    module = sys.modules.get(frame.f_globals.get("__name__", ""))
+    return is_user_module(module) or (module is None and ": " in frame.f_code.co_filename)
+
+
+def _is_users_code(value: ModuleType | type | FunctionType) -> bool:
+    return is_user_module(value if isinstance(value, ModuleType) else sys.modules.get(value.__module__))
+
+
+def _follow(value: Any, step: Any) -> Iterable[Any]:
+    """Return what a step of a change leads to. That is the value itself if it lacks such a part, as a future does."""
+    parts = list_parts(value) or {step: value}
+    return parts.values() if step is None else [parts.get(step, value)]
+
+
+def _read_access(value: Any, steps: Sequence[_Step], start: int, read: Callable[[_Step], Any]) -> tuple[str, Any, int]:
+    """Return what some steps do with a value, the name or the key that they use, and the position after them."""
+    action, name = steps[start]
+    if action == "store attribute":
+        return "store", name, start + 1
+    if action == "attribute" and not isinstance(value, (list, tuple, dict)) and name != "__dict__":
+        return "attribute", name, start + 1
+    is_lookup = action == "attribute" and name in ("get", "pop") and isinstance(value, dict)
+    stack: list[Any] = []
+    for end in range(start + is_lookup, len(steps)):
+        step = steps[end]
+        if len(stack) == 1 and (step == ("call", 1) if is_lookup else step.action in ("item", "store item")):
+            return "store" if step.action == "store item" else "item", stack[0], end + 1
+        if step.action in ("load", "constant"):
+            stack.append(read(step))
+        elif not _compute(step, stack):
+            break
+    return "other", _MISSING, start
+
+
+def _compute(step: _Step, stack: list[Any]) -> bool:
+    """Apply a step of a key's expression to its operands, if that runs none of the user's code."""
+    counts = {"attribute": 1, "format": 1, "operator": 2, "item": 2, "slice": step.operand, "join": step.operand}
+    if step.action == "tuple" and 0 < step.operand <= len(stack):
+        stack[-step.operand :] = [tuple(stack[-step.operand :])]
+        return True
+    count = counts.get(step.action)
+    if count is None or len(stack) < count:
+        return False
+    operands = stack[-count:]
+    if step.action in ("attribute", "item"):
+        result = _get_item(*operands) if step.action == "item" else _get_attribute(operands[0], step.operand)
+    elif not _SCALARS.issuperset(map(type, operands)):
+        return False
+    elif step.action in ("format", "join"):
+        result = "".join(map(str, operands))
+    else:
+        result = _MISSING
+        with suppress(TypeError):
+            result = (slice if step.action == "slice" else _OPERATORS[step.operand])(*operands)
+    stack[-count:] = [result]
+    return True
+
+
+def _is_blind(value: Any, steps: Sequence[_Step], start: int, end: int) -> bool:
+    """Return whether the step after an expression leaves the parts of its value alone."""
+    action, name = steps[end]
+    if action in ("store", "test") or (action == "attribute" and name in _BLIND_METHODS):
+        return True
+    if action in ("iterate", "contains"):
+        return isinstance(value, dict)
+    count = 1
+    while steps[end + count - 1].action in ("load", "constant"):
+        count += 1
+    before = steps[start - 1]
+    if before.action != "load" or steps[end + count - 1] != ("call", count):
+        return False
+    return bool(before.operand == "len" or (before.operand in _KEY_FUNCTIONS and isinstance(value, dict)))
+
+
+def _get_attribute(value: Any, name: str) -> Any:
+    """Return an attribute that an object stores, without running any of the user's code."""
+    part = getattr(value, "__dict__", {}).get(name, _MISSING)
+    return (list_parts(value) or {}).get(name, _MISSING) if part is _MISSING else part
+
+
+def _get_item(collection: Any, key: Any) -> Any:
+    """Return an item of a plain collection, without running any of the user's code."""
+    if all(type(one) in _SCALARS or type(one) is slice for one in (key if type(key) is tuple else (key,))):
+        with suppress(LookupError, TypeError):
+            if isinstance(collection, dict):
+                return dict.get(collection, key)
+            if type(collection) in (list, tuple):
+                return collection[key]
+            if _is_array(collection):  # An element would be a copy.
+                return collection[(*key, ...) if type(key) is tuple else (key, ...)]
+    return _MISSING
+
+
+@lru_cache(maxsize=1_024)
+def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
+    """Return the steps of some code, and for the offset of each instruction the positions of the variables it loads."""
+    import dis
+
+    steps = [_Step("other")]
+    positions = dict[int, list[int]]()
+    offset = None
+    for instruction in dis.get_instructions(code):
+        offset = (
+            instruction.offset if offset is None else offset
+        )  # The trace reports a prefix in place of what follows.
+        name = instruction.opname
+        operands = instruction.argval if isinstance(instruction.argval, tuple) else (instruction.argval,)
+        if name.startswith("STORE_FAST_LOAD"):
+            new = [_Step("store"), *([_Step("load", operands[1])] if operands[0] != operands[1] else ())]
+        elif name.startswith(_LOADS) and name not in _IGNORED:
+            new = [_Step("load", operand) for operand in operands]
+        elif name == "BINARY_SLICE":
+            new = [_Step("slice", 2), _Step("item")]
+        else:
+            new = [] if name in _IGNORED else [_make_step(name, instruction.argval, instruction.argrepr)]
+        loads = [len(steps) + n for n, step in enumerate(new) if step.action == "load"]
+        positions.update(dict.fromkeys((offset, instruction.offset), loads))
+        steps += new
+        offset = offset if name == "EXTENDED_ARG" else None
+    return [*steps, _Step("other"), _Step("other")], positions
+
+
+def _make_step(name: str, operand: Any, text: str) -> _Step:
+    symbol = (
+        text if name == "BINARY_OP" else {"BINARY_ADD": "+", "BINARY_SUBTRACT": "-", "BINARY_MULTIPLY": "*"}.get(name)
+    )
+    if symbol in _OPERATORS:
+        return _Step("operator", symbol)
+    if name in _CONSTANTS:
+        return _Step("constant", operand)
+    if name == "BINARY_SUBSCR" or symbol == "[]":
+        return _Step("item")
+    if name == "FORMAT_SIMPLE" or (name, text) == ("FORMAT_VALUE", ""):
+        return _Step("format")
+    if name.startswith("POP_JUMP") or name == "UNARY_NOT":
+        return _Step("test")
+    actions = {
+        "LOAD_ATTR": "attribute", "LOAD_METHOD": "attribute", "STORE_ATTR": "store attribute", "GET_ITER": "iterate",
+        "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store", "CALL": "call",
+        "CALL_FUNCTION": "call", "CALL_METHOD": "call", "CONTAINS_OP": "contains", "BUILD_SLICE": "slice",
+        "BUILD_STRING": "join", "BUILD_TUPLE": "tuple",
+    }  # fmt: skip
+    return _Step(actions.get(name, "other"), operand)

@@ -1,0 +1,1 @@
+"""Applies what administrators have configured: targets, scheduling policies and quotas."""

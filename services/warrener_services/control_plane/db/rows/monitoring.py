@@ -1,0 +1,176 @@
+"""Row types for the queries across runs: what has failed, what is running, and how long tasks take."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+from warrener.core.errors import FailureCause
+from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.redaction import redact_secrets
+from warrener.model.alerts import MAX_LINE_LENGTH, to_single_line
+from warrener.model.ids import RunId
+from warrener.scheduling.scheduling_key import SchedulingKey
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+NO_RUN_END = _EPOCH
+"""A time before the end of every run."""
+_MAX_USER_ERROR_LENGTH = 2_000
+"""An application's user cannot read the log, so one line must have room for all mistakes of an upload."""
+_MICROSECOND = timedelta(microseconds=1)
+_CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})(?:-([0-9]{1,17}))?")
+
+
+class RunEndPosition(NamedTuple):
+    """The position of a run in the order of end times, in which unfinished runs come last.
+
+    Attributes:
+        is_unfinished: Whether the run has not ended.
+        at: When the run ended or, if it is unfinished, when it was accepted.
+        run: The ID of the run.
+        as_of: For an unfinished run, the latest end of any run when the first page was read. A run that ends later
+            keeps its position on the following pages, so that it is listed exactly once.
+    """
+
+    is_unfinished: bool
+    at: datetime
+    run: RunId
+    as_of: datetime = NO_RUN_END
+
+    def format(self) -> str:
+        """Return the position as a pagination cursor, which stays valid if its run is deleted."""
+        at_us, as_of_us = ((moment - _EPOCH) // _MICROSECOND for moment in (self.at, self.as_of))
+        return f"u{at_us}-{self.run}-{as_of_us}" if self.is_unfinished else f"f{at_us}-{self.run}"
+
+    @classmethod
+    def parse(cls, cursor: str) -> RunEndPosition | None:
+        """Parse the result of `format`. Return `None` for any other text."""
+        if (found := _CURSOR_PATTERN.fullmatch(cursor)) is None:
+            return None
+        at, as_of = (_EPOCH + int(text or 0) * _MICROSECOND for text in (found[2], found[4]))
+        return cls(found[1] == "u", at, RunId(found[3]), as_of)
+
+
+class RunCandidate(NamedTuple):
+    """A run that a bounded query may examine, and the number of its tasks."""
+
+    position: RunEndPosition
+    tasks: int
+
+
+@dataclass(frozen=True, slots=True)
+class RunProgressCounts:
+    """The numbers of a run's tasks that have succeeded, exist, have failed, are running and were handled."""
+
+    succeeded: int = 0
+    total: int = 0
+    failed: int = 0
+    running: int = 0
+    handled: int = 0
+
+    def __add__(self, other: RunProgressCounts) -> RunProgressCounts:
+        return RunProgressCounts(
+            self.succeeded + other.succeeded,
+            self.total + other.total,
+            self.failed + other.failed,
+            self.running + other.running,
+            self.handled + other.handled,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class RunFailure:
+    """The first failure that made a run fail.
+
+    Attributes:
+        task: The name of the task or map item. It is empty if the run could not be planned.
+        cause: A `FailureCause`, or the state of a task without one.
+        message: The task's complete message, which is untrusted text.
+    """
+
+    task: str
+    cause: str
+    message: str
+
+    @property
+    def error(self) -> str:
+        """The error in one line."""
+        return summarize_error(self.cause, self.message)
+
+    def describe_for_user(self) -> str:
+        """Return the task and the error in one line for an application's user, without secrets or internal names."""
+        task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
+        message = self.message.removeprefix(f"task '{task}', for_each: ")
+        error = summarize_error(self.cause, redact_secrets(strip_control_characters(message)), _MAX_USER_ERROR_LENGTH)
+        text = ": ".join(filter(None, (to_single_line(task, MAX_LINE_LENGTH), error)))
+        return text.replace(f"{LAUNCH_FILES_DIR}/", "")
+
+
+def summarize_error(cause: str, message: str, max_length: int = MAX_LINE_LENGTH) -> str:
+    """Return an error in one line. An exit code says little, so the command's last line of stderr is added to it."""
+    first, _, printed = message.strip().partition("\n")
+    summary = to_single_line(first, max_length) or cause
+    last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], max_length)
+    if cause != FailureCause.EXIT or not last:
+        return summary
+    return f"{last} ({summary.removeprefix('the command ended with ')})"
+
+
+class FailedAttempt(NamedTuple):
+    """An attempt of any run that failed or was lost on a worker. The middle of a long `message` is left out."""
+
+    run: RunId
+    workflow: str
+    task: str
+    worker: str
+    at: datetime
+    cause: str | None
+    message: str | None
+
+
+class RecentRun(NamedTuple):
+    """The few columns of a run that the history of its workflow needs."""
+
+    id: RunId
+    state: str
+    accepted_at: datetime
+    finished_at: datetime | None
+    tasks: int
+    digest: str
+    project: str
+
+
+class ReadyTaskCount(NamedTuple):
+    """The number of the ready tasks with one scheduling key in one shard, and when the oldest became ready."""
+
+    shard: int
+    key: SchedulingKey
+    number: int
+    oldest_ready_at: datetime | None
+
+
+class TimedTask(NamedTuple):
+    """A task of any run, with the time for which it has been in its state, or ran if it has finished."""
+
+    run: RunId
+    workflow: str
+    name: str
+    state: str
+    attempt: int
+    worker: str | None
+    since: datetime | None
+    finished_at: datetime | None
+
+
+class FinishedTaskTimes(NamedTuple):
+    """The outcome of a task that has succeeded or failed. The durations are `None` if it never started."""
+
+    workflow: str
+    name: str
+    has_failed: bool
+    is_cached: bool
+    run_time_s: float | None
+    queue_time_s: float | None

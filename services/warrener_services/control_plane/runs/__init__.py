@@ -1,0 +1,1 @@
+"""Derives what the control plane needs to know about a run from its rows."""

@@ -1,0 +1,1 @@
+"""Starts, continues and controls runs."""

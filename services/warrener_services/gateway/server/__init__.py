@@ -1,0 +1,1 @@
+"""Accepts the gateway's connections."""

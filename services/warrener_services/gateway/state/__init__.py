@@ -1,0 +1,1 @@
+"""What one gateway process keeps in memory or on its disk. `context.py` holds all of it."""

@@ -1,0 +1,1 @@
+"""Reads and deletes the files and the logs of runs."""

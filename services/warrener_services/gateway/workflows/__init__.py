@@ -1,0 +1,1 @@
+"""Deploys workflows, and starts their runs."""

@@ -1,0 +1,1 @@
+"""Takes an attempt from its start on a target to its result."""

@@ -1,0 +1,1 @@
+"""Builds the command and the environment of a job."""

@@ -1,0 +1,1 @@
+"""Gives jobs their files, and stores what they have written."""

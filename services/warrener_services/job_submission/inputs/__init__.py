@@ -1,0 +1,1 @@
+"""Downloads the inputs of jobs, and tells whether they have changed."""

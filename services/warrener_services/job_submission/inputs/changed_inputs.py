@@ -1,0 +1,109 @@
+"""Tells the changes to a job's inputs that a user has made from those that the job may have made itself.
+
+A path that a command or an argument merely names may just as well be an output, as in `sort -o sorted.txt`. If the job
+can write to it, then its deletion and any change while the job ran are attributed to the job. Otherwise a resumed run
+would repeat such a job every time. Declared inputs, scripts, and the files of a private directory always count.
+
+What a later job of the same chain of runs has written in the project is no change either; see
+`warrener.sdk.watching.journal`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.shell_and_paths import is_url
+from warrener.files.base import UploadedFiles
+from warrener.files.local_access import LocalAccess
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, drop_volatile
+from warrener.sdk.watching.journal import Writes
+from warrener.workflows.job_inputs import InputResolver, SourceReader
+from warrener.workflows.spec.task_kinds import JobSpec
+
+
+def is_script(entry: Entry) -> bool:
+    """Return whether a file is a program, which jobs do not write to."""
+    return entry.kind == "file" and bool(entry.path.endswith((".py", ".sh")) or entry.mode & 0o100)
+
+
+class ChangeFinder:
+    """Examines the inputs of one job. The methods block on disk I/O.
+
+    Args:
+        spec: The job.
+        time_s: The Unix time at which it ended or, if it is still running, was dispatched.
+        is_in_project: Whether it works in the workflow's directory.
+        writes: What the jobs of its chain have written.
+        is_local: Whether it runs on this host's file system.
+    """
+
+    def __init__(self, spec: JobSpec, time_s: float, writes: Writes, *, is_in_project: bool, is_local: bool) -> None:
+        self._writes = writes
+        self._spec = spec
+        self._time_s = time_s
+        self._is_in_project = is_in_project
+        self._is_local = is_local
+        self._declared = PathPatterns(spec.inputs)
+
+    def by_name(self, entries: Iterable[Entry]) -> dict[str, Entry]:
+        """Return entries by the names that they have among the parts of a digest."""
+        return {entry.path.removeprefix(f"{self._spec.directory}/"): entry for entry in drop_volatile(entries)}
+
+    def compare(
+        self, before: Mapping[str, Entry], now: Mapping[str, Entry], parts: Mapping[str, str]
+    ) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the parts of a finished job's digest with its earlier files, and with the changes of users only."""
+        if any(map(is_url, self._spec.inputs)):  # The downloaded objects count by their URLs instead.
+            before = {name: entry for name, entry in before.items() if name in now or self._may_write(entry)}
+        others = {name: value for name, value in parts.items() if name not in now}
+        old, new = ({name: entry.identity for name, entry in files.items()} for files in (before, now))
+        for name in [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]:
+            is_by_job = self._may_write(now.get(name) or before[name]) and not (
+                name in now and self._is_newer(now[name])
+            )
+            if is_by_job or self._is_by_chain(now.get(name) or before[name]):
+                new.pop(name, None)
+                new |= {name: old[name]} if name in old else {}
+        return others | old, others | new
+
+    def find_edited_read(self, entries: Iterable[Entry], reader: SourceReader) -> str:
+        """Name a file that a function was seen to read and that has another content now, or return nothing."""
+        for entry in entries:
+            now = reader.list_optional(entry.path, Path(self._spec.directory or "/", entry.path), is_fast=True)
+            if now and now[0].identity != entry.identity and not self._is_by_chain(entry):
+                return f"{entry.path} changed"
+        return ""
+
+    def find_newer_source(self, access: LocalAccess, upload: UploadedFiles | None) -> str:
+        """Name a source file of a running job that was changed after the job's dispatch, or return nothing."""
+        reader = SourceReader(access, None)
+        resolver = InputResolver(self._spec, FileView(), reader, upload)
+        inputs = resolver.resolve(is_private=not self._is_in_project, missing_ok=True)
+        entries = [*inputs.entries]
+        produced = PathPatterns(self._spec.produced)
+        with suppress(TaskFailedError):  # The job may have moved the files away.
+            entries += reader.list_absolute(inputs.absolute, "") if self._is_local else ()
+        for name, entry in self.by_name(entries).items():
+            is_relevant = entry.kind == "file" and entry.source and name not in produced and not self._may_write(entry)
+            if is_relevant and self._is_newer(entry):
+                return f"{name} changed"
+        return ""
+
+    def _may_write(self, entry: Entry) -> bool:
+        is_in_place = self._is_in_project or entry.path[0] == "/"
+        return is_in_place and not is_script(entry) and entry.path not in self._declared
+
+    def _is_by_chain(self, entry: Entry) -> bool:
+        path = os.path.realpath(Path(self._spec.directory or "/", entry.path))
+        return entry.task == NO_TASK and self._writes.is_left_by_calls(path)
+
+    def _is_newer(self, entry: Entry) -> bool:
+        if not entry.source or not (self._is_local or entry.path[0] != "/") or entry.kind != "file":
+            return entry.mtime_ns / 1e9 > self._time_s
+        stats = Path(entry.source).stat()
+        # A copy can preserve the modification time, and a new hard link updates the change time.
+        return (stats.st_ctime if stats.st_nlink == 1 else stats.st_mtime) > self._time_s

@@ -1,0 +1,1 @@
+"""Keeps track of what jobs write in the workflow's directory."""

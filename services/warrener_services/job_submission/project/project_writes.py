@@ -1,0 +1,141 @@
+"""The worker's side of the journal, which records what jobs write in the project. See `warrener.sdk.watching.journal`.
+
+A cached function also has a record of the files that it has *left*. Its result is a hit only while the paths that it
+has returned are unchanged, and the other files that it has made still exist. The record says which paths to look at,
+and the cache entry has the digest of what they were like.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.files.manifest import Entry, PathPatterns
+from warrener.files.workspace import iter_project_files
+from warrener.formats.json_utils import Json
+from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
+from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.sdk.encoding import drop_encryption, get_named_files
+from warrener.sdk.watching.journal import (
+    APPENDED,
+    CREATED,
+    NAMED,
+    REPLACED,
+    RETURNED,
+    UPDATED,
+    Journal,
+    Writes,
+    get_signature,
+    iter_tree,
+)
+from warrener.sdk.watching.path_marks import PASS, UPDATE, WRITE
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.inputs.changed_inputs import is_script
+
+
+def get_writer(dispatch: Dispatch) -> str:
+    """Return the name under which the journal knows an attempt's task in every run of its chain."""
+    return dispatch.call_signature or dispatch.task_name
+
+
+class ProjectWrites:
+    """The journals of one site. The methods block on disk I/O, and `directory` is always the workflow's."""
+
+    def __init__(self, site: SiteLayout) -> None:
+        self._site = site
+
+    def open_journal(self, chain: str) -> Journal:
+        """Return the journal of the chain that starts with a run."""
+        return Journal(str((self._site.journals_dir / chain).absolute()))
+
+    def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Iterable[Entry]) -> None:
+        """Note the inputs that a job is allowed to change, and the other files that its code names."""
+        declared = PathPatterns(spec.inputs)
+        names = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
+        paths = [*(os.path.realpath(directory / name) for name in names), *_list_outputs(spec, directory)]
+        named = get_named_files(spec.kwargs)
+        written = (os.path.realpath(directory / name) for use in (PASS, WRITE, UPDATE) for name in named.get(use, ()))
+        paths += (path for path in (*written, *self.list_left(spec)) if not Path(path).is_dir())
+        self.open_journal(dispatch.chain_id).note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
+
+    def list_left(self, spec: JobSpec) -> Collection[str]:
+        """Return the files that a function has left, if its code names any that are inputs unless it writes them."""
+        return self._load_left(spec) if PASS in get_named_files(spec.kwargs) else ()
+
+    def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
+        """Record what a job has changed, however it has ended. Return the result of `Journal.close`."""
+        journal = self.open_journal(dispatch.chain_id)
+        databases = [os.path.realpath(directory / name) for name in get_named_files(spec.kwargs).get(UPDATE, ())]
+        journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
+        return journal.close(dispatch.ref.file_name, get_writer(dispatch), _list_outputs(spec, directory))
+
+    def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
+        """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
+        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
+        root = os.path.realpath(spec.directory or "/")
+        passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
+        # These are no inputs from now on, although the function may read them. So they must stay as they are.
+        made |= {path: use if use == APPENDED else RETURNED for path, use in uses.items() if path in passed}
+        left = {path: use for path, use in made.items() if os.path.lexists(path)}
+        record = self._locate_record(spec)
+        if left:
+            record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with open_directory(record.parent) as dir_fd:
+                write_atomically(dir_fd, record.name, json.dumps(left).encode(), mode=0o600)
+        else:
+            record.unlink(missing_ok=True)
+        return _digest_left(left, outputs_digest)
+
+    def digest_left(self, spec: JobSpec, outputs_digest: str) -> str:
+        """Return the present digest of the files that a function has left and of its outputs, if it has left any."""
+        return _digest_left(self._load_left(spec), outputs_digest)
+
+    def has_only_own_changes(self, spec: JobSpec, directory: Path, writes: Writes, since_s: float) -> bool:
+        """Return whether later jobs of its chain, and nobody else, have changed what a job has left at some time."""
+        left = self._load_left(spec)
+        present = [entry for path in left for entry in iter_tree(path)] + _list_outputs(spec, directory)
+        declared = PathPatterns([*spec.outputs, *left])
+        prefix = f"{os.path.realpath(directory)}/"
+        known = [path for path in writes.by_path if path in declared or path.removeprefix(prefix) in declared]
+        changed = [path for path in {*present, *known} if not _is_unchanged(path, since_s)]
+        return bool(changed) and all(map(writes.is_left_by_calls, changed))
+
+    def _load_left(self, spec: JobSpec) -> dict[str, str]:
+        left: dict[str, str] = {}
+        with suppress(FileNotFoundError), open_regular_file(self._locate_record(spec)) as file:
+            left = json.load(file)
+            os.utime(file.fileno())  # Records that are not used are deleted.
+        return left
+
+    def _locate_record(self, spec: JobSpec) -> Path:
+        arguments = drop_encryption(spec.kwargs)
+        return self._site.digests_dir / f"left-{_hash([spec.directory, spec.function, spec.fingerprint, arguments])}"
+
+
+def _list_outputs(spec: JobSpec, directory: Path) -> list[str]:
+    with suppress(OSError):  # Storing the outputs reports that.
+        return [str(path) for _, path, _ in iter_project_files(directory, spec.outputs)]
+    return []
+
+
+def _digest_left(left: Mapping[str, str], outputs_digest: str) -> str:
+    states: dict[str, Json] = {path: os.path.lexists(path) for path in left}
+    for path in (path for path, use in left.items() if use == RETURNED):
+        states |= {entry: get_signature(entry) for entry in iter_tree(path)}
+    return _hash([outputs_digest, states]) if left else ""
+
+
+def _is_unchanged(path: str, since_s: float) -> bool:
+    """Return whether a path is a directory, or a file that has not been written since a Unix time."""
+    with suppress(OSError):
+        return Path(path).is_dir() or os.lstat(path).st_ctime <= since_s
+    return False
+
+
+def _hash(value: Json) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
