@@ -188,7 +188,7 @@ class CallEncoder:
             arguments = bind_arguments(function, args, kwargs)[1]
         roots = graph.find([function, *self._caller.code])
         names = graph.paths.list_for_call(roots, function, arguments, is_cached=True)
-        return graph.paths.find_files(names, is_cached=True)
+        return graph.find_files(names, is_cached=True)
 
     def _store_bytes(self, content: bytes) -> Json:
         return build_reference(self._store.write(lambda file: file.write(content)), "bytes")

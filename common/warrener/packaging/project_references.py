@@ -21,13 +21,16 @@ from warrener.packaging.path_patterns import (
     get_assigned_name,
 )
 from warrener.sdk.watching import path_marks
-from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, STEP, UNKNOWN, VARIABLE, mark_step, mark_variable
+from warrener.sdk.watching.path_marks import CALL, PACKAGE, PARAMETER, STEP, UNKNOWN, VARIABLE, mark_step, mark_variable
 
 _READERS = re.compile(r"(?i)(read|scan|load|open_|from_|import_).*|.*(read|reader|dataset)|sql|execute|query")
 _UNWATCHED_STANDARD_CALLS = re.compile(
     r"(subprocess|sqlite3|dbm|shelve|ctypes|shlex)\..*|os\.(system|popen|exec|spawn|posix_spawn).*|asyncio\.create_subp.*"
 )
 """Python's audit events show the files of all other functions of the standard library."""
+_TEXT_METHODS = re.compile(
+    r"replace|lower|upper|[lr]?strip|remove(pre|suf)fix|with_(name|stem|suffix)|strftime|isoformat"
+)
 _VALUE = re.compile(f"({PARAMETER.pattern}|{VARIABLE.pattern})({STEP.pattern})*")
 _USES = {
     Use.UNSEEN_READ: path_marks.READ,
@@ -76,7 +79,7 @@ class ProjectReferences(PathScanner):
     def _list_operands(self, call: ast.Call) -> list[tuple[ast.AST, Use]]:
         *arguments, (receiver, receivers_use) = super()._list_operands(call)
         external = (self._targets.get(call.func) or Target([], [], [], [])).external
-        is_watched = any(
+        is_watched = get_called_name(call) == "add" or any(  # A logger's `add` opens its file in Python.
             name.partition(".")[0] in sys.stdlib_module_names and not _UNWATCHED_STANDARD_CALLS.fullmatch(name)
             for name in external
         )
@@ -111,6 +114,14 @@ class ProjectReferences(PathScanner):
             ) if mark := self._mark_value(owner, scope):
                 leaves += getattr(node, "args", ())[1:]
                 return mark + self._mark_item(key, scope)
+            case ast.Call(func=ast.Attribute(attr=method, value=owner), args=arguments, keywords=[]) if (
+                _TEXT_METHODS.fullmatch(method)
+                and all(isinstance(getattr(one, "value", None), str) for one in arguments)
+                and (mark := self._mark_value(owner, scope))
+            ):
+                return mark + mark_step(
+                    CALL.join([method, "", *(self._evaluate_part(one, scope, []) for one in arguments)])
+                )
             case ast.Call(args=[key, *defaults]) if get_called_name(node) == "getenv":
                 leaves += defaults
                 return mark_variable("os", "environ") + self._mark_item(key, scope)

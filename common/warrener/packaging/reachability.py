@@ -47,6 +47,7 @@ from warrener.packaging.module_names import (
 from warrener.packaging.path_patterns import Use
 from warrener.packaging.project_references import ProjectReferences
 from warrener.sdk.watching import code_graph
+from warrener.sdk.watching.path_marks import READ, UNKNOWN, list_sql_paths
 
 _OWN_MODULE_LOOKUPS = frozenset({"builtins.globals", "builtins.eval"})
 _NAMESPACE_LOOKUPS = frozenset({"builtins.locals", "builtins.vars", "builtins.dir"})
@@ -161,6 +162,9 @@ class _GraphBuilder:
             (numbers[(self._any_call if one.has_parameters else self._by_syntax)[one.owner]], one.use, one.pattern)
             for one in references.find()
         }
+        for node in (node for node in self._nodes if node.kind == code_graph.DATA and node.file.endswith(".sql")):
+            query = (self._files[node.file].content or b"").decode(errors="replace")
+            paths |= {(numbers[node], READ, path.replace("*", UNKNOWN)) for path in list_sql_paths(query)}
         bodies = (node for syntax, node in self._by_syntax.items() if isinstance(syntax, FunctionNode | ast.ClassDef))
         return {
             "paths": [[*one] for one in sorted(paths)],

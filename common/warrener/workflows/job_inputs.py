@@ -54,7 +54,7 @@ from warrener.files.workspace import iter_project_files
 from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
-from warrener.sdk.watching.path_marks import PASS, READ
+from warrener.sdk.watching.path_marks import PASS, READ, list_sql_paths
 from warrener.workflows.command_words import (
     CommandWord,
     list_argument_words,
@@ -682,13 +682,16 @@ class InputResolver:
         return [word for word in words if word.use == "literal"]
 
     def _add_used(self, words: set[CommandWord], left: Collection[str]) -> list[str]:
-        """Add the files that a function's code names, also to `words`. Return the patterns for the job's host."""
+        """Add the files that a function's code names, also to `words`. Return the patterns for the job's host.
+
+        A cached function also gets the files that the queries and scripts among its inputs name.
+        """
         named = get_named_files(self._spec.kwargs)
         absolute = list[str]()
-        for pattern in (*named.get(READ, ()), *named.get(PASS, ())):
-            own = () if pattern in named.get(READ, ()) else left
+
+        def add(pattern: str, own: Collection[str]) -> None:
             if pattern.startswith("/"):
-                absolute += () if os.path.realpath(pattern) in own else [pattern]
+                absolute.extend(() if os.path.realpath(pattern) in own else [pattern])
                 words.add(CommandWord(pattern, is_fragment=True, use="literal"))
             elif self._directory is not None and not self._is_private:
                 for entry in self._reader.list_used(pattern, self._directory):
@@ -697,7 +700,27 @@ class InputResolver:
                     if entry.kind == "file" and not (is_output or is_code or entry.path in self._found):
                         self._add(self._select_upstream(entry.path) or [entry])
                         words.add(CommandWord(entry.path, is_fragment=True, use="literal"))
+
+        for use in (READ, PASS):
+            for pattern in named.get(use, ()):
+                add(pattern, left if use == PASS else ())
+        pending = [*self._found.values()] if PASS in named and not self._is_private else []
+        scanned = set[str]()
+        while scripts := [one for one in pending if one.source and one.kind == "file" and one.path not in scanned]:
+            scanned.update(script.path for script in scripts)
+            for name in {name for script in scripts for name in self._list_script_paths(script)}:
+                add(name, left)
+            pending = [*self._found.values()]
         return absolute
+
+    def _list_script_paths(self, file: Entry) -> list[str]:
+        """Return the possible paths in a query or a script that a function gets."""
+        if file.path.endswith(".sql"):
+            return [*map(normalize_path, list_sql_paths(_read_script(file.source)))]
+        is_script = file.path.endswith((".py", ".sh", *R_SUFFIXES))
+        words = self._list_script_words(file, ()) if is_script else ()
+        names = (normalize_path(word.text) for word in words if word.use in ("read", "literal", "module"))
+        return [name for name in names if name.strip("*./") and not name.startswith(_VIRTUAL_DIRECTORIES)]
 
     def _add_word(self, word: CommandWord) -> list[Entry]:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""

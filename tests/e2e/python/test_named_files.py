@@ -38,7 +38,7 @@ def terminal(shared_server: Terminal, tmp_path: Path) -> Terminal:
 
 
 class Project:
-    def __init__(self, terminal: Terminal, body: str, top: str = "", check: str = "pass", cache: bool = True) -> None:
+    def __init__(self, terminal: Terminal, body: str, top: str = "", check: str = "pass", cache: object = True) -> None:
         self._terminal = terminal
         self.root = terminal.directory
         (self.root / "data").mkdir()
@@ -127,3 +127,56 @@ def test_function_of_a_yaml_task_notices_an_edit_of_an_ignored_file(terminal: Te
     assert project.run("run", "flow.yaml", "--dir", ".") == ("1", "a")
     project.write("a", 3)
     assert project.run("run", "flow.yaml", "--dir", ".") == ("3", "a")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "write",
+    [
+        'Path(f"work/{name}.csv").write_text(table.write_csv())',
+        'table.write_csv(WORK / f"{name}.csv")',
+        'table.write_csv(f"work/{name[:1]}.csv")',
+    ],
+)
+def test_cached_call_runs_again_unless_its_file_is_as_it_has_left_it(terminal: Terminal, write: str) -> None:
+    body = f'table = pl.read_csv(f"data/{{name}}.csv"); {write}; return name'
+    project = Project(terminal, body, 'import polars as pl; WORK = Path("work")')
+    (project.root / "work").mkdir()
+    results = []
+    for number in (1, 5, 1):
+        project.write("a", number)
+        project.run()
+        results.append((project.root / "work/a.csv").read_text().split()[-1])
+    (project.root / "work/b.csv").unlink()
+    project.run()
+    assert (results, (project.root / "work/b.csv").read_text()) == (["1", "5", "1"], "n\n2\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "text", "body"),
+    [
+        ("q.sql", "from 'data/{name}.csv'", "duckdb.sql(Path(query).read_text().format(name=name)).fetchall()[0][0]"),
+        ("tool.sh", "tail -qn 1 data/a.csv data/b.csv", 'subprocess.getoutput("bash tool.sh").split()[name == "b"]'),
+        ("tool.py", "print(open('data/b.csv').read())", 'subprocess.getoutput("python3 tool.py").split()[-1]'),
+    ],
+)
+def test_file_that_a_query_or_a_script_names_is_an_input(terminal: Terminal, file: str, text: str, body: str) -> None:
+    project = Project(terminal, f'query = "q.sql"; return {body}', "import duckdb", cache='True, inputs="q.sql"')
+    for name in ("q.sql", file):
+        (project.root / name).write_text(text)
+    assert project.run()[0].endswith(" 2")
+    project.write("b", 3)
+    assert project.run()[0].endswith(" 3")
+    assert project.run()[1] == ""
+
+
+@pytest.mark.slow
+def test_rerun_takes_no_file_with_a_computed_name_for_a_change(terminal: Terminal) -> None:
+    check = 'pl.DataFrame({"n": [9]}).write_csv(f"data/{os.getpid()}.csv"); assert os.path.exists("../ready")'
+    project = Project(
+        terminal, 'return pl.read_csv("data/*.csv")["n"].sum()', "import polars as pl", check, cache=False
+    )
+    assert project.run() == ("failed", "a b")
+    (project.root.parent / "ready").touch()
+    assert project.run("rerun", "last", "--watch") == ("3 3", "")

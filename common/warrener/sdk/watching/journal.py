@@ -19,8 +19,10 @@ import binascii
 import json
 import os
 import stat
+import time
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
@@ -48,6 +50,9 @@ RETURNED = "returned"
 IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
+PATTERN = "pattern"
+"""The attempt may write any file at or below a glob pattern, which is too costly to list for each attempt."""
+
 CALLS_FILE = "calls"
 """See `warrener.sdk.workflow_function.omitted_calls`."""
 
@@ -55,6 +60,9 @@ _SQLITE_HEADER = b"SQLite format 3\0"
 _TAIL_BYTES = 4096
 _WRITES_FILE = "writes"
 _READS_FILE = "reads"
+_PERIODS_FILE = "periods"
+_CLOCK_SLACK_NS = 50_000_000
+"""How far the timestamps of files may lag behind the clock."""
 _ATTEMPT_PREFIX = "attempt-"
 
 
@@ -72,6 +80,22 @@ class Write(NamedTuple):
     use: str
     signature: Signature
     attempt: str = ""
+
+
+class Period(NamedTuple):
+    """The time during which an attempt may have written the files of a `PATTERN`."""
+
+    pattern: str
+    start_ns: int
+    end_ns: int
+    attempt: str
+
+    def has(self, path: str, changed_ns: int) -> bool:
+        """Return whether the attempt may have made a change to a file."""
+        if not self.start_ns <= changed_ns <= self.end_ns:
+            return False
+        pattern = self.pattern.replace("/**/", "/*")
+        return path.startswith(f"{self.pattern}/") or fnmatchcase(path, pattern) or fnmatchcase(path, f"{pattern}/*")
 
 
 def exists(path: str) -> bool:
@@ -135,8 +159,9 @@ def read_lines(path: str) -> list[Any]:
 class Writes:
     """What a journal said at one moment. All paths are real and absolute."""
 
-    def __init__(self, by_path: dict[str, list[Write]]) -> None:
+    def __init__(self, by_path: dict[str, list[Write]], periods: Iterable[Period] = ()) -> None:
         self.by_path = by_path
+        self._periods = [*periods]
 
     def without_results_of(self, run: str) -> Writes:
         """Leave out the files that the calls of a linked run have made again. Their readers may have to run again."""
@@ -144,7 +169,8 @@ class Writes:
         def is_result(write: Write) -> bool:
             return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.signature)
 
-        return Writes({path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()})
+        by_path = {path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()}
+        return Writes(by_path, (period for period in self._periods if not period.attempt.startswith(run)))
 
     def list_calls(self, path: str) -> set[str]:
         """Return the calls that have written a path."""
@@ -164,7 +190,7 @@ class Writes:
                 return True
             parent = os.path.dirname(path)  # A call may have moved the whole directory.
             return get_signature(parent) is None and self.is_left_by_calls(parent)
-        if any(write.signature in (now, STILL_OPEN) for write in writes):
+        if any(write.signature in (now, STILL_OPEN) for write in writes) or self._is_in_period(path):
             return True
         uses = {write.use for write in writes}
         is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
@@ -184,6 +210,12 @@ class Writes:
             if (not is_log or path in needed_logs) and not self.is_left_by_calls(path):
                 undone.update(dict.fromkeys(self.list_calls(path), path))
         return undone
+
+    def _is_in_period(self, path: str) -> bool:
+        with suppress(OSError):
+            changed_ns = os.lstat(path).st_ctime_ns
+            return any(period.has(path, changed_ns) for period in self._periods)
+        return False
 
     def _list_call_writes(self, path: str) -> list[Write]:
         return [write for write in self.by_path.get(path, ()) if write.writer != FUNCTION]
@@ -210,6 +242,16 @@ class Journal:
             self.note(attempt, writer, [path], use)
         else:
             _append(self._locate(attempt), f'\n[{_quote(path)}, {_quote(writer)}, "{use}", null, null]')
+
+    def note_patterns(self, attempt: str, writer: str, patterns: Iterable[str]) -> None:
+        """Record that an attempt may from now on write the files of some absolute glob patterns or directories."""
+        start_ns = time.time_ns() - _CLOCK_SLACK_NS
+        append_lines(self._locate(attempt), ([pattern, writer, PATTERN, start_ns, None] for pattern in patterns))
+
+    def list_periods(self, attempt: str) -> list[Period]:
+        """Return what `note_patterns` has recorded for an attempt that is not closed, as if it ended now."""
+        lines = read_lines(self._locate(attempt))
+        return [Period(line[0], line[3], time.time_ns(), attempt) for line in lines if line[2] == PATTERN]
 
     def add(self, writes: Iterable[tuple[str, Write]]) -> None:
         """Record changes to paths."""
@@ -249,7 +291,7 @@ class Journal:
         for path, _, use, signature, tail in lines:
             if use == RETURNED:
                 returned[path] = RETURNED
-            elif use != SPAWNED:
+            elif use not in (SPAWNED, PATTERN):
                 before.setdefault(path, signature)
                 tails.setdefault(path, tail)
                 uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
@@ -266,6 +308,8 @@ class Journal:
                 is_product = found == APPENDED and path in returned  # A log would not be returned.
                 writes[path] = Write(writer, REPLACED if is_product else found, after, attempt)
         self.add(writes.items())
+        if any(line[2] == PATTERN for line in lines):
+            append_lines(os.path.join(self.directory, _PERIODS_FILE), self.list_periods(attempt))
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))
         return {**{path: write.use for path, write in writes.items()}, **returned}
@@ -283,7 +327,7 @@ class Journal:
         for path, writer, use, *_ in running:
             if use in (CREATED, UPDATED, APPENDED, REPLACED):
                 by_path.setdefault(path, []).append(Write(writer, use, STILL_OPEN))
-        return Writes(by_path)
+        return Writes(by_path, (Period(*line) for line in read_lines(os.path.join(self.directory, _PERIODS_FILE))))
 
     def _locate(self, attempt: str) -> str:
         return f"{self.directory}/{_ATTEMPT_PREFIX}{attempt}"

@@ -13,6 +13,8 @@ VARIABLE = re.compile("\4([^\5]+)\5")
 """Has a name such as `flow:DATA`."""
 STEP = re.compile("\6([^\6\7]*)\7")
 """Takes an attribute or an item from the parameter or the variable before it. Its name is a pattern."""
+CALL = "\x1f"
+"""Follows the name of a method in a step, and precedes each of its arguments."""
 ANY_MARK = re.compile("[\0-\7]")
 TOKEN = re.compile(r"""(>\s*|\b(?i:to)\s+(?=['"]))?['"]?([^\s'"`(),;=<>|\[\]]+)""")
 """A word of a command or a query, after what says that it is written to."""
@@ -40,6 +42,13 @@ def mark_variable(module: str, name: str) -> str:
 def mark_step(name: str) -> str:
     """Return the mark for an attribute or an item."""
     return f"\6{name}\7"
+
+
+def list_sql_paths(text: str) -> list[str]:
+    """Return the quoted file names in a query, as glob patterns. A placeholder such as `{day}` becomes `*`."""
+    quoted = re.findall(r"""(?<![Tt][Oo] )['"]([^'"\n]{1,1000})['"]""", text)
+    patterns = (re.sub(r"\$?\{[^{}]{0,100}\}\}?|%\(\w{1,100}\)s", "*", one.replace("{{", "{")) for one in quoted)
+    return [one for one in patterns if re.search(r"\.[A-Za-z]\w{0,9}$", one) and "://" not in one]
 
 
 def strip_database_url(word: str) -> str:

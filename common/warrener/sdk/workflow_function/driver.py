@@ -61,8 +61,8 @@ from warrener.sdk.state_encryption import hash_variable
 from warrener.sdk.watching.file_access import is_declared
 from warrener.sdk.workflow_function.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
-from warrener.sdk.workflow_function.named_files import PathName
 from warrener.sdk.workflow_function.outdated_originals import OutdatedOriginals, is_referenced
+from warrener.sdk.workflow_function.path_names import PathName
 from warrener.sdk.workflow_function.task_fields import (
     FieldBuilder,
     apply_defaults,
@@ -1368,10 +1368,10 @@ class Driver:
 
     def _add_named_files(self, call: Call) -> None:
         """Give a task that can start the files that its code names. Its upstream tasks may have written them."""
-        if self.fingerprints and call.path_names:
-            options = call.request.options
+        options = call.request.options
+        if self.fingerprints and call.roots is not None and (call.path_names or options.get("cache")):
             declared = map(str, iter_leaves(options.get("inputs")))
-            files = self.fingerprints.paths.find_files(call.path_names, declared, is_cached=bool(options.get("cache")))
+            files = self.fingerprints.find_files(call.path_names, declared, is_cached=bool(options.get("cache")))
             nodes = call.arguments["nodes"]
             nodes[CODE_ARGUMENT] = {**nodes[CODE_ARGUMENT], **drop_empty({"files": files})}
 

@@ -28,7 +28,8 @@ from warrener.sdk.conversion import get_module_name
 from warrener.sdk.watching import code_graph
 from warrener.sdk.watching.code_graph import CodeGraph
 from warrener.sdk.watching.packaged_files import ProjectCopies
-from warrener.sdk.workflow_function.named_files import PathNames
+from warrener.sdk.workflow_function.named_files import find_named_files
+from warrener.sdk.workflow_function.path_names import PathName, PathNames
 
 _MAX_PARTS = 60
 """Each call stores its parts. With more definitions than this, a miss names only their files."""
@@ -53,12 +54,14 @@ class Fingerprints:
         read_file: Returns the content of a file in the package.
 
     Attributes:
-        paths: Finds the files that the calls name besides.
+        paths: Lists the other paths that the calls name.
     """
 
     def __init__(self, graph: CodeGraph, directory: str | None, read_file: Callable[[str], bytes]) -> None:
         self._graph = graph
-        self.paths = PathNames(graph, directory)
+        self._directory = directory
+        self._packaged = {*graph.origins.values()}
+        self.paths = PathNames(graph)
         self._read_file = read_file
         self._compiled: dict[str, CodeType | None] = {}
         self._copies = copies = ProjectCopies(graph, directory) if directory else None
@@ -185,6 +188,12 @@ class Fingerprints:
         parts = {label: version[:_PART_CHARS] for label, version in [*versions.items()][:_MAX_PARTS]}
         argument = {**fingerprint.argument, "parts": {**fingerprint.argument["parts"], **parts}}
         return Fingerprint(_hash(ascii([fingerprint.digest, versions])), argument)
+
+    def find_files(
+        self, names: Iterable[PathName], declared: Iterable[str] = (), *, is_cached: bool
+    ) -> dict[str, list[str]]:
+        """Return the result of `find_named_files` for the `paths` of a call."""
+        return find_named_files(names, self._directory, self._packaged, declared, is_cached=is_cached)
 
     def _summarize(self, roots: Collection[int]) -> list[int]:
         """Return some roots, or the whole package if they would make the call large."""

@@ -52,10 +52,12 @@ from warrener.sdk.encoding import (
     VALUES_DIR,
     SerializationError,
     get_digest,
+    get_named_files,
     iter_references,
 )
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.task_process.job import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, is_executor_call
+from warrener.sdk.watching.path_marks import UPDATE
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
@@ -297,6 +299,10 @@ class FunctionJobs:
         warnings = await self._check_used_files(assignment, spec, job, used)
         if assignment.dispatch.is_cached:
             await self._files.record_left(assignment, spec, written)
+            outputs = PathPatterns(spec.outputs)
+            databases = (name for name in get_named_files(spec.kwargs).get(UPDATE, ()) if name not in outputs)
+            if changed := [name for name in databases if os.path.realpath(Path(job.directory, name)) in written]:  # noqa: ASYNC240
+                warnings.append(f"it will run again, because it changed {format_names(changed)}; add that to outputs")
         return warnings
 
     async def _check_used_files(

@@ -1,16 +1,19 @@
 """The worker's side of the journal, which records what jobs write in the project. See `warrener.sdk.watching.journal`.
 
 A cached function also has a record of the files that it has *left*. Its result is a hit only while the paths that it
-has returned are unchanged, and the other files that it has made still exist. The record says which paths to look at,
-and the cache entry has the digest of what they were like.
+has returned or written are unchanged; a log to which it has appended only has to exist. The record says which paths to
+look at, and the cache entry has the digest of what they were like.
 """
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import json
 import os
-from collections.abc import Collection, Iterable, Mapping
+import re
+import stat
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,6 +32,7 @@ from warrener.sdk.watching.journal import (
     RETURNED,
     UPDATED,
     Journal,
+    Period,
     Writes,
     get_signature,
     iter_tree,
@@ -60,11 +64,17 @@ class ProjectWrites:
         paths = [*(os.path.realpath(directory / name) for name in names), *_list_outputs(spec, directory)]
         named = get_named_files(spec.kwargs)
         written = (os.path.realpath(directory / name) for use in (PASS, WRITE, UPDATE) for name in named.get(use, ()))
-        paths += (path for path in (*written, *self.list_left(spec)) if not Path(path).is_dir())
-        self.open_journal(dispatch.chain_id).note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
+        patterns = list[str]()
+        for path in written:
+            is_file = os.path.isfile(path) or not (os.path.isdir(path) or re.search(r"[*?[]", path))  # noqa: PTH112, PTH113
+            (paths if is_file else patterns).append(path)
+        paths += filter(os.path.isfile, self.list_left(spec))
+        journal = self.open_journal(dispatch.chain_id)
+        journal.note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
+        journal.note_patterns(dispatch.ref.file_name, get_writer(dispatch), patterns)
 
     def list_left(self, spec: JobSpec) -> Collection[str]:
-        """Return the files that a function has left, if its code names any that are inputs unless it writes them."""
+        """Return the files that a function has left, if it is cached. Those that its code names are no inputs."""
         return self._load_left(spec) if PASS in get_named_files(spec.kwargs) else ()
 
     def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
@@ -72,15 +82,16 @@ class ProjectWrites:
         journal = self.open_journal(dispatch.chain_id)
         databases = [os.path.realpath(directory / name) for name in get_named_files(spec.kwargs).get(UPDATE, ())]
         journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
-        return journal.close(dispatch.ref.file_name, get_writer(dispatch), _list_outputs(spec, directory))
+        periods = journal.list_periods(dispatch.ref.file_name) if dispatch.is_cached else ()
+        outputs = [*_list_outputs(spec, directory), *(path for period in periods for path in _iter_changed(period))]
+        return journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs)
 
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
         """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
         made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
         root = os.path.realpath(spec.directory or "/")
         passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
-        # These are no inputs from now on, although the function may read them. So they must stay as they are.
-        made |= {path: use if use == APPENDED else RETURNED for path, use in uses.items() if path in passed}
+        made = {path: use for path, use in uses.items() if path in passed} | made  # These are no inputs from now on.
         left = {path: use for path, use in made.items() if os.path.lexists(path)}
         record = self._locate_record(spec)
         if left:
@@ -123,8 +134,19 @@ def _list_outputs(spec: JobSpec, directory: Path) -> list[str]:
     return []
 
 
+def _iter_changed(period: Period) -> Iterator[str]:
+    """Yield the files that an attempt may have written under a computed name."""
+    for match in [period.pattern] if os.path.lexists(period.pattern) else glob.iglob(period.pattern, recursive=True):  # noqa: PTH207
+        for path in iter_tree(match):
+            with suppress(OSError):
+                stats = os.lstat(path)
+                yield from [path] if stat.S_ISREG(stats.st_mode) and stats.st_ctime_ns >= period.start_ns else ()
+
+
 def _digest_left(left: Mapping[str, str], outputs_digest: str) -> str:
-    states: dict[str, Json] = {path: os.path.lexists(path) for path in left}
+    states: dict[str, Json] = {
+        path: os.path.lexists(path) if use == APPENDED else get_signature(path) for path, use in left.items()
+    }
     for path in (path for path, use in left.items() if use == RETURNED):
         states |= {entry: get_signature(entry) for entry in iter_tree(path)}
     return _hash([outputs_digest, states]) if left else ""

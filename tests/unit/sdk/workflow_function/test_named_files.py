@@ -70,8 +70,8 @@ def find(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
         fingerprints = Fingerprints(graph, str(tmp_path), {}.__getitem__)
         roots = fingerprints.find_task(module.t, [])
         names = fingerprints.paths.list_for_call(roots, module.t, {"x": x}, is_cached=is_cached)
-        found = fingerprints.paths.find_files(names, declared, is_cached=is_cached)
-        return {use: " ".join(paths) for use, paths in found.items()}
+        found = fingerprints.find_files(names, declared, is_cached=is_cached)
+        return {use: " ".join(paths) for use, paths in found.items() if paths}
 
     return find
 
@@ -89,7 +89,10 @@ def find(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
         ("lib.read_csv(f'data/{x}.csv')", 7, "data/7.csv"),
         ("lib.read_csv(f'data/{x:03}.csv')", 7, "data/*.csv/"),
         ("lib.read_csv(f'data/{x + 1}.csv')", 6, "data/*.csv/"),
-        ("lib.read_csv(f'data/{x.lower()}.csv')", "A", "data/*.csv/"),
+        ("lib.read_csv(f'data/{lib.fix(x)}.csv')", "A", "data/*.csv/"),
+        ("lib.read_csv(f'data/{x.lower()}.csv')", "A", "data/a.csv"),
+        ("lib.read_csv(x.replace('a.', 'b.'))", "data/a.csv", "data/b.csv"),
+        ("lib.read_csv(x.with_name('b.csv'))", Path("data/a.csv"), "data/b.csv"),
         ("lib.read_csv(f'data/{x.id}.csv')", SimpleNamespace(id="b"), "data/b.csv"),
         ("lib.read_csv(x['file'])", {"file": "data/b.csv", "other": "out.csv"}, "data/b.csv"),
         ("lib.read_csv(x / 'b.csv')", Path("data"), "data/b.csv"),
@@ -121,6 +124,10 @@ def test_file_that_a_reader_gets_is_an_input(find, body: str, x: object, expecte
     [
         ("return x + 'text', lib.col('data'), os.makedirs('data'), open('rates.csv')", {}),
         ("lib.add('run.log')", {}),
+        ("os.system('tail run.log')", {"pass": "run.log"}),
+        ("x.write_csv(DATA / 'new.csv')", {"write": "data/new.csv"}),
+        ("x.write_csv(f'new/{lib.fix(x)}.csv')", {"write": "new/*.csv"}),
+        ("lib.sql(\"copy t to 'lake'\")", {"write": "lake"}),
         ("lib.Model('model.bin')", {"pass": "model.bin"}),
         ("lib.Table(Path('lake'))", {"pass": "lake/"}),
         ("subprocess.run(['wc', 'rates.csv'])", {"pass": "rates.csv"}),
@@ -141,7 +148,7 @@ def test_other_uses(find, body: str, expected: dict[str, str]) -> None:
     ("body", "expected"),
     [
         ("lib.read_csv(f'data/{x}.csv')", {"read": "data/a.csv"}),
-        ("lib.read_csv(f'data/{x.lower()}.csv'), print('rates.csv')", {}),
+        ("lib.read_csv(f'data/{lib.fix(x)}.csv'), print('rates.csv')", {}),
         ("lib.Model('model.bin')", {"write": "model.bin"}),
         ("lib.connect('wh.duckdb')", {"update": "wh.duckdb"}),
     ],
@@ -151,7 +158,7 @@ def test_uncached_call_gets_only_the_inputs_that_it_certainly_reads(find, body: 
 
 
 def test_declared_input_with_a_placeholder_tells_which_file_a_computed_name_means(find) -> None:
-    body = "lib.read_csv(f'data/{x.lower()}.csv')"
+    body = "lib.read_csv(f'data/{lib.fix(x)}.csv')"
     assert find(body, declared=["data/{x}.csv"]) == {}
     assert find(body, declared=["data/b.csv"]) == {"read": "data/*.csv/"}
 
@@ -173,3 +180,12 @@ def test_many_paths_are_replaced_by_a_pattern_that_covers_them(find) -> None:
     for path in paths:
         Path(path).touch()
     assert find("lib.read_csv(x)", paths) == {"read": "data/*.txt"}
+
+
+def test_method_of_a_path_that_changes_files_is_not_called(find) -> None:
+    find("x.replace('moved.csv')", Path("rates.csv"))
+    assert Path("rates.csv").exists()
+
+
+def test_computed_name_may_lie_beside_a_file_that_an_argument_names(find) -> None:
+    assert find("lib.read_csv(x[:-5] + '7.csv')", "data/a.csv")["read"] == "data/*7.csv/"
