@@ -1,4 +1,4 @@
-"""Exclusive flock(2) locks on open files.
+"""flock(2) locks on open files. They are exclusive, except for that of `lock_shared`.
 
 A lock lasts until its last descriptor is closed, and a forked child inherits all descriptors. A holder therefore either
 releases the lock explicitly, or uses `close_on_fork`. Otherwise, a `multiprocessing` child that a user's function left
@@ -28,6 +28,11 @@ def lock_if_supported(descriptor: int) -> None:
     """Wait for the lock on a file. Errors are ignored, because some cluster file systems have no locks."""
     with suppress(OSError):
         fcntl.flock(descriptor, fcntl.LOCK_EX)
+
+
+def lock_shared(descriptor: int) -> None:
+    """Wait for a lock on a file that others may hold too, and that keeps out an exclusive lock."""
+    fcntl.flock(descriptor, fcntl.LOCK_SH)
 
 
 def unlock(descriptor: int) -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import fcntl
 import posixpath
 import shutil
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -14,6 +12,7 @@ from warrener.client.remote.locations import find_project
 from warrener.config.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
 from warrener.core.shell_and_paths import is_url
+from warrener.fs.locks import lock_if_supported
 from warrener.model.task_kinds import PUBLISH_TASK_NAME
 from warrener.model.task_states import TaskState
 
@@ -107,8 +106,7 @@ def download_results(
         # The directory stays after an error or an interruption, so that the next command continues the download.
         scratch = directory / STATE_DIR_NAME / "downloads"
         with scratch.with_suffix(".lock").open("a") as lock:
-            with suppress(OSError):  # Some cluster file systems have no locks.
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            lock_if_supported(lock.fileno())
             scratch.mkdir(mode=0o700, exist_ok=True)
             published = _deliver(client, run.id, directory.resolve(), scratch, notify)
             shutil.rmtree(scratch)

@@ -21,7 +21,6 @@ linked run, which gets the key and the tags that a new run would get.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -42,7 +41,7 @@ from warrener.core.errors import ChoiceRequiredError, ConflictError, WarrenerErr
 from warrener.core.shell_and_paths import is_url
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.formats.json_utils import Json
-from warrener.fs.locks import close_on_fork
+from warrener.fs.locks import close_on_fork, hold_lock, lock_shared, try_lock
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL
@@ -89,14 +88,13 @@ class FollowerLocks:
     @contextmanager
     def exclusive(self) -> Iterator[None]:
         """Keep other commands from testing or taking these locks, and so from starting or stopping runs."""
-        with self._open(self._mutex) as descriptor:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with self._open(self._mutex) as descriptor, hold_lock(descriptor):
             yield
 
     def hold(self, key: str) -> None:
         """Mark the run with this key as followed by this command."""
         self.release()
-        fcntl.flock(self._held.enter_context(self._open(key)), fcntl.LOCK_SH)
+        lock_shared(self._held.enter_context(self._open(key)))
 
     def release(self) -> None:
         self._held.close()
@@ -111,11 +109,7 @@ class FollowerLocks:
         except FileNotFoundError:
             return Follower.UNKNOWN
         with close_on_fork(descriptor):
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                return Follower.LIVE
-        return Follower.GONE
+            return Follower.GONE if try_lock(descriptor) else Follower.LIVE
 
     def list_unlocked(self) -> list[str]:
         """Return the keys of the runs whose commands have ended without seeing the end of the run."""

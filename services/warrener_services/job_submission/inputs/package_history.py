@@ -10,7 +10,6 @@ Hosts that keep their files in a bucket share no directory in which they could a
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -21,6 +20,7 @@ from typing import NamedTuple
 
 from pydantic import TypeAdapter
 
+from warrener.fs.locks import hold_lock
 from warrener.fs.safe_io import keep_unreadable, open_directory, open_for_append, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.model.package_changes import describe_package_change
@@ -67,16 +67,16 @@ class PackageHistory:
         if not is_saved:
             return _advance(self._read(path), packages)[-1]
         path.parent.mkdir(parents=True, exist_ok=True)
-        with open_directory(path.parent) as directory, open_for_append(".lock", dir_fd=directory) as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            try:
-                before = self._read(path)
-                after = _advance(before, packages)
-                if after != before:
-                    write_atomically(directory, path.name, json.dumps(after).encode(), mode=0o666, sync=True)
-                    os.fsync(directory)
-            finally:
-                fcntl.flock(lock, fcntl.LOCK_UN)  # A process that was forked meanwhile has the descriptor too.
+        with (
+            open_directory(path.parent) as directory,
+            open_for_append(".lock", dir_fd=directory) as lock,
+            hold_lock(lock),
+        ):
+            before = self._read(path)
+            after = _advance(before, packages)
+            if after != before:
+                write_atomically(directory, path.name, json.dumps(after).encode(), mode=0o666, sync=True)
+                os.fsync(directory)
         self._latest[tuple(environment)] = after[-1]
         return after[-1]
 
