@@ -104,7 +104,8 @@ class CodeGraph:
         found = {*roots}
         pending = [*found]
         while pending:
-            for number in self.nodes[source := pending.pop()].edges:
+            source = pending.pop()
+            for number in self.nodes[source].edges:
                 if number not in found and is_followed(source, number):
                     found.add(number)
                     pending.append(number)
