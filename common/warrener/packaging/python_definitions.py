@@ -49,7 +49,7 @@ from warrener.sdk.conversion import describe_type, get_module_name
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, TAG, VALUE, SerializationError
 from warrener.sdk.storage import ConstantStore, build_reference
-from warrener.sdk.task_process.job import COMMAND_LINE_FILE
+from warrener.sdk.task_process.protocol import COMMAND_LINE_FILE
 from warrener.sdk.values.parameter_types import get_main_type
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.workflow_function.driver import DRIVER_TASK

@@ -169,7 +169,7 @@ class _Server:
             env: The variables of the first attempt that this process does not have, which describe its call.
         """
         os.environ.update(env)
-        call = job_main.take_request()
+        request = job_main.take_request()
         pipes = [os.pipe(), os.pipe()]
         for number, ends in enumerate(pipes, 1):
             for end in ends:
@@ -178,7 +178,7 @@ class _Server:
         snapshot = ProcessSnapshot()
         known = {*sys.modules}
         self._generators.mark()
-        self._call = FunctionCall(call)
+        self._call = FunctionCall(request)
         hazard = self._call.import_for_others(imports, _abandon_import)
         self._generators.keep_seeded()
         self._call.shared_generators = list_library_generators(_list_new_modules(known))
@@ -187,7 +187,7 @@ class _Server:
             hazard = "much output"
         if any(map(_has_users_finalizer, {*map(type, gc.get_objects())})):
             hazard = "an object with `__del__`"
-        hazard = hazard or snapshot.find_hazard(lambda name: is_user_code(name, call["code"]))
+        hazard = hazard or snapshot.find_hazard(lambda name: is_user_code(name, request["code"]))
         redirect_to_null(1, 2)
         for end in () if hazard else (*pipes[0], *pipes[1]):
             os.close(end)

@@ -30,7 +30,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -145,7 +145,7 @@ class ServedCall:
         """Return the JSON form of what the function has returned."""
         raise NotImplementedError
 
-    def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
+    def describe_failure(self, error: BaseException) -> tuple[Mapping[str, Any], str]:
         """Return the answer for an exception, and the text for the call's log."""
         raise NotImplementedError
 
@@ -364,7 +364,7 @@ class CallServer:
             call.send(stream="stderr", text=details[-_MAX_TEXT_CHARS:].encode("utf-8", "replace").decode())
         self._answer(call, answer)
 
-    def _answer(self, call: ServedCall, answer: dict[str, Any]) -> None:
+    def _answer(self, call: ServedCall, answer: Mapping[str, Any]) -> None:
         if not self._channel.is_open:
             os._exit(0)
         call.end()

@@ -5,17 +5,17 @@ from __future__ import annotations
 import json
 import os
 import sys
-from typing import Any
 
-from warrener.sdk.task_process.job import CALL_ENV_PREFIX, FunctionCall, is_executor_call, write_answer
+from warrener.sdk.task_process.job import FunctionCall, write_answer
+from warrener.sdk.task_process.protocol import CALL_ENV_PREFIX, JobRequest, is_executor_call
 
 
-def take_request() -> dict[str, Any]:
+def take_request() -> JobRequest:
     """Remove the description of the call from the environment, and return it."""
     parts = list[str]()
     while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
         parts.append(os.environ.pop(name))
-    request: dict[str, Any] = json.loads("".join(parts))
+    request: JobRequest = json.loads("".join(parts))
     return request
 
 

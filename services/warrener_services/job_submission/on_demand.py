@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple, cast
 
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -26,7 +26,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.model.ids import RunId
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.task_process.job import BOOTSTRAP
+from warrener.sdk.task_process.protocol import BOOTSTRAP, JobAnswer, JobRequest
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.processes import WorkerProcesses
@@ -210,8 +210,8 @@ class OnDemandExecutor:
     ) -> Json:
         dispatch = assignment.dispatch
         assert processes.command is not None
-        request: dict[str, Any] = {
-            "function": spec.reference,
+        request: JobRequest = {
+            "function": cast("str", spec.reference),
             "kwargs": spec.args,
             "code": str(processes.command.code_dir),
             "values": files.values_dir,
@@ -224,6 +224,7 @@ class OnDemandExecutor:
             "pickle_key": dispatch.pickle_key,
             "state_keys": await assignment.get_state_keys(),
             "secrets": [],
+            "run": dispatch.run,
             "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
@@ -231,13 +232,13 @@ class OnDemandExecutor:
         }
         try:
             answer = await processes.get(spec.app).call(
-                assignment, request, is_async=spec.is_async, is_isolated=is_isolated
+                assignment, {**request}, is_async=spec.is_async, is_isolated=is_isolated
             )
         except ProcessDiedError:
             assignment.failure_note = "" if is_isolated else _SHARED_PROCESS_NOTE
             raise
         if "error" in answer:
-            raise build_function_error(answer)
+            raise build_function_error(cast("JobAnswer", answer))
         result: Json = answer["result"]
         return result
 

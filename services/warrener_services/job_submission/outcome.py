@@ -15,7 +15,7 @@ import json
 import signal
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple, NoReturn, cast
 
 from pydantic import BaseModel, ValidationError
 
@@ -25,6 +25,7 @@ from warrener.formats.sizes import format_binary_size
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
+from warrener.sdk.task_process.protocol import JobAnswer
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.function_pools import IMPORT_TIMEOUT_S
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
@@ -94,7 +95,7 @@ def get_job_output(
 
 
 def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader, redactor: SecretRedactor) -> None:
-    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.task_process.job`."""
+    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.task_process.protocol`."""
     if isinstance(status, JobLost) or status.exit_code != 1 or status.stop_reason is not None or status.out_of_memory:
         return
     try:
@@ -102,12 +103,12 @@ def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader,
     except TaskFailedError:
         return
     if isinstance(answer, dict) and isinstance(answer.get("error"), str):
-        error = build_function_error(answer)
+        error = build_function_error(cast("JobAnswer", answer))
         error.exception = _withhold_secrets(error.exception, redactor)
         raise error
 
 
-def build_function_error(answer: dict[str, Json]) -> TaskFailedError:
+def build_function_error(answer: JobAnswer) -> TaskFailedError:
     """Return the failure for the answer of a function that has raised an exception."""
     error = TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, answer["error"])
     error.exception = answer.get("exception")
@@ -126,7 +127,7 @@ def get_function_result(output: Json) -> Json:
     """Return the encoded result from the output of a function job that exited with code 0."""
     if not isinstance(output, dict) or "result" not in output:
         raise TaskFailedError(FailureCause.ERROR, "the function's process exited before the function had returned")
-    return output["result"]
+    return cast("JobAnswer", output)["result"]
 
 
 class UsedFiles(BaseModel):
@@ -144,7 +145,7 @@ def get_used_files(output: Json) -> UsedFiles:
     """Return the `UsedFiles` from the output of a function job."""
     with suppress(ValidationError):
         if isinstance(output, dict):
-            return UsedFiles.model_validate(output.get("files"))
+            return UsedFiles.model_validate(cast("JobAnswer", output).get("files"))
     return UsedFiles()
 
 

@@ -1,34 +1,6 @@
 """Calls the function of a job, in a process of its own that `warrener.sdk.job_main` has started.
 
-The worker describes the call as JSON in the variables `WARRENER_CALL_0`, `WARRENER_CALL_1` and so on, because a single
-variable is limited to 128 KiB:
-
-    function    `module:qualname`
-    kwargs      the encoded arguments
-    code        the directory of the extracted code package
-    values      the directory in which to store values
-    support     the directory with the stored values of the arguments, and with the list of the job's inputs
-    site        the site's directory
-    directory   the workflow's directory, if this host has it
-    is_private  whether the current directory is deleted after the job, instead of being the workflow's
-    is_strict   whether it is an error to leave a file there that is neither declared nor returned
-    is_item     whether the task is an item of a map
-    inputs      the declared inputs
-    outputs     the declared outputs
-    task        the run and the name of the task
-    pickle_key  see `warrener.sdk.pickling`
-    state_keys  see `warrener.sdk.state_encryption`; the first is that of the project
-    secrets     the names of the variables that have secrets
-    run, chain  the run, and the first run of its chain
-    journal     the directory of the chain's journal, if this host has it; see `warrener.sdk.watching.journal`
-    attempt     the name of the attempt there
-    writer      the name of the call there
-    is_dynamic     whether a workflow function has called the function
-    is_workflow_function   whether the function is a workflow; see `warrener.sdk.workflow_function.driver_process`
-
-The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
-`{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`, and also has
-the `own_variables` for which the job has not got its caller's value.
+`warrener.sdk.task_process.protocol` describes the request and the answer.
 """
 
 from __future__ import annotations
@@ -41,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from warrener.sdk import task_run
 from warrener.sdk.caller.random_streams import separate_streams
@@ -62,6 +34,16 @@ from warrener.sdk.encoding import (
 from warrener.sdk.introspection.signatures import read_signature
 from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
 from warrener.sdk.storage import ValueStore, list_tree
+from warrener.sdk.task_process.protocol import (
+    CATALOG_FILE,
+    COMMAND_LINE_FILE,
+    ORIGINS_FILE,
+    PICKLED_MODULE,
+    JobAnswer,
+    JobRequest,
+    get_python_tag,
+    is_executor_call,
+)
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
@@ -70,39 +52,6 @@ from warrener.sdk.watching.side_effects import is_user_code
 if TYPE_CHECKING:
     from warrener.sdk.caller.state import ImportValues
     from warrener.sdk.task_process.job_effects import JobEffects
-
-CALL_ENV_PREFIX = "WARRENER_CALL_"
-ORIGINS_FILE = ".origins.json"
-"""The file of a code package that maps each of its files to the original path, from the workflow's directory."""
-CATALOG_FILE = ".catalog.json"
-"""The file of a code package with the `fingerprints` of its functions, and the contents of its `software` files."""
-PICKLED_MODULE = "__pickled__"
-"""The directory of a code package with the pickled functions. It takes the place of the module in their names."""
-COMMAND_LINE_FILE = ".command-line"
-"""The file of a code package with the pickled `sys.argv` of the program that has started the run, if one has."""
-EXECUTOR_SUFFIX = "_executor"
-"""Ends the name of a pickled function that an `Executor` calls. See `is_executor_call`."""
-BOOTSTRAP = """\
-import os, sys
-sys.path[:] = filter(None, sys.path)
-installed = next(filter(None, (finder.find_spec("warrener", None) for finder in sys.meta_path)), None)
-sys.path[:] = [sys.argv[1], *sys.path, sys.argv.pop(1) + "/fallback"]
-import warrener
-warrener.__path__.extend(installed and installed.submodule_search_locations or ())
-import warrener.core
-warrener.core.__path__.extend(path + "/core" for path in warrener.__path__[1:])
-if "WARRENER_PRELOAD" in os.environ:
-    from warrener.runner.function_server import main
-else:
-    from warrener.sdk.job_main import main
-del installed, os, warrener
-main()
-"""
-"""The script for `python -c`. Its argument is the directory with the worker's copy of this package.
-
-The rest of Warrener comes from the environment, if it is installed there. With `WARRENER_PRELOAD`, the process becomes
-a server for such jobs.
-"""
 
 _CLOCK_SLACK_S = 0.05
 """How far the timestamps of files may lag behind the clock."""
@@ -201,7 +150,7 @@ class FunctionCall:
     _watcher: FileWatcher
     _directory_after_import: str
 
-    def __init__(self, request: dict[str, Any]) -> None:
+    def __init__(self, request: JobRequest) -> None:
         self._request = request
         task_run.process_run = request["run"]
         add_keys(request.get("state_keys", ()))
@@ -242,7 +191,7 @@ class FunctionCall:
     def _start_watching(self, on_import: Callable[[Any], None] | None) -> None:
         request = self._request
         self._prepare_imports(on_import)
-        self._watcher = FileWatcher(request["directory"], request["site"])
+        self._watcher = FileWatcher(request["directory"] or None, request["site"])
         if request["is_strict"]:
             self._watcher.watch_existence_tests(self._code)
 
@@ -253,7 +202,7 @@ class FunctionCall:
         self._watcher.declare([*request["inputs"], *request["outputs"]], [*self._inputs, *self._origins.values()])
 
     def _guard_imports(self, refuse: Callable[[str], NoReturn]) -> None:
-        from warrener.sdk.task_process.job_effects import JobEffects  # Services import this module for its constants.
+        from warrener.sdk.task_process.job_effects import JobEffects  # A workflow function's process has no use for it.
 
         self._effects = JobEffects(self._request, self.locate_caller, refuse)
         self._effects.guard_imports()
@@ -341,7 +290,7 @@ class FunctionCall:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
 
-    def run(self, imported: FunctionCall | None = None) -> dict[str, Any]:
+    def run(self, imported: FunctionCall | None = None) -> JobAnswer:
         """Call the function, and return the job's answer. `imported` has done `import_for_others` in this process."""
         request = self._request
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
@@ -446,12 +395,12 @@ class FunctionCall:
         message = (_LOCK_HINT if _is_locked_at_import(error) else "") + _describe_error(error)
         return message.replace(f"{self._directory}/", "") if self._is_private else message
 
-    def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
+    def describe_failure(self, error: BaseException) -> tuple[JobAnswer, str]:
         """Return the answer of a call that has raised an exception, and the text for its log."""
         message = self.describe_error(error)
         details = self.format_traceback(error) if self.is_retryable else f"{message}\n"
         store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
-        answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
+        answer: JobAnswer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
         exception = self.encode_exception(error, details, store)
         if changes := self._list_changed_arguments():  # The caller may catch the exception, and go on.
             exception[CHANGED_ARGUMENTS] = changes
@@ -470,7 +419,7 @@ class FunctionCall:
 
     def _prepare_imports(self, on_import: Callable[[Any], None] | None) -> None:
         if not self._is_private:
-            os.chdir(self._request["directory"])
+            os.chdir(cast("str", self._request["directory"]))
             self._directory = os.environ["PWD"] = os.getcwd()
         path = os.path.join(self._code, ORIGINS_FILE)
         if os.path.exists(path):
@@ -632,16 +581,6 @@ def _refuse(message: str) -> NoReturn:
     os._exit(1)
 
 
-def is_executor_call(function: str) -> bool:
-    """Return whether a job's `function` says that the submitting program has encoded and sent all of its arguments."""
-    return function.startswith(f"{PICKLED_MODULE}:") and function.endswith(EXECUTOR_SUFFIX)
-
-
-def get_python_tag() -> str:
-    """Return how the name of a pickled function starts, since only the same version of Python can load it."""
-    return f"python{sys.version_info[0]}.{sys.version_info[1]}"
-
-
 def bind_positional(function: Any, code: Any, kwargs: dict[str, Any]) -> tuple[Any, ...]:
     """Remove and return those of a call's arguments that cannot be passed by name, such as the list for `*args`."""
     if code is None or not (code.co_posonlyargcount or code.co_flags & _VARARGS_FLAG):
@@ -699,7 +638,7 @@ def _describe_error(error: BaseException) -> str:
     return message.removeprefix("warrener.sdk.encoding.").removeprefix(f"{__name__}.UndeclaredFileError: ")
 
 
-def write_answer(answer: dict[str, Any], path: str = "") -> None:
+def write_answer(answer: JobAnswer, path: str = "") -> None:
     """Write the answer of a job to a path, by default `WARRENER_OUTPUT`."""
     with open(path or os.environ["WARRENER_OUTPUT"], "wb") as file:
         file.write(json.dumps(answer, separators=(",", ":")).encode())

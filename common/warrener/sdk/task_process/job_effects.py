@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
+from warrener.sdk.task_process.protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     CHANGE_EVENTS,
     DELETED,
@@ -45,7 +46,7 @@ class JobEffects(EffectWatcher):
     """
 
     def __init__(
-        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+        self, request: JobRequest, locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
     ) -> None:
         self._refuse = refuse
         self._noted: set[tuple[str, str]] = set()
@@ -59,7 +60,7 @@ class JobEffects(EffectWatcher):
         super().__init__(request, locate_caller)
 
     def continue_with(
-        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+        self, request: JobRequest, locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
     ) -> None:
         """Go on for another job, which has been forked after the imports."""
         self._request, self._locate_caller, self._refuse = request, locate_caller, refuse
@@ -168,10 +169,11 @@ class WorkerCallEffects(JobEffects):
     """
 
     def __init__(
-        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+        self, request: JobRequest, locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
     ) -> None:
         super().__init__(request, locate_caller, refuse)
-        self._project = request["directory"]  # The process may have changed to its caller's directory.
+        # The process may have changed to its caller's directory.
+        self._project = cast("str", request["directory"])
         self._read: dict[str, Any] = {}
 
     def _wants_reads(self) -> bool:

@@ -1,7 +1,7 @@
 """The calls of `@task(worker=…)` in a process that one run has started. `warrener.sdk.call_server` makes them.
 
-It is started like a function job, and a request has the fields that `warrener.sdk.task_process.job` describes. But it
-makes many calls, so it imports each module once.
+It is started like a function job, and each call has a `JobRequest`. But it makes many calls, so it imports each module
+once.
 
 The process takes its caller's state once: each variable when the first call reads it, and the rest with the first call.
 Its calls then share their own changes, as in plain Python. The driver rejects a call that would need another state.
@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from warrener.sdk import variables
 from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect, current_call
@@ -38,6 +38,7 @@ from warrener.sdk.encoding import (
 from warrener.sdk.task_process.finalization import finalize
 from warrener.sdk.task_process.job import FunctionCall, add_changes, bind_positional, configure_logging
 from warrener.sdk.task_process.job_effects import JOB_EVENTS, WorkerCallEffects
+from warrener.sdk.task_process.protocol import JobAnswer, JobRequest
 from warrener.sdk.values.call_results import capture_copy, encode_result
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES
 from warrener.sdk.watching.audit_events import Access, subscribe
@@ -49,9 +50,10 @@ class _Call(FunctionCall, ServedCall):
     """A call of the run's code."""
 
     def __init__(self, process: _Process, number: int, request: dict[str, Any]) -> None:
-        FunctionCall.__init__(self, request)
+        job_request = cast("JobRequest", request)
+        FunctionCall.__init__(self, job_request)
         ServedCall.__init__(self, process.channel, number, request)
-        self.effects = WorkerCallEffects(request, self.locate_caller, process.refuse)
+        self.effects = WorkerCallEffects(job_request, self.locate_caller, process.refuse)
         self._process = process
 
     def load(self) -> Callable[[], Any]:
@@ -63,8 +65,8 @@ class _Call(FunctionCall, ServedCall):
             self._prepare_imports(process.note_import)
             self.take_constants_from(self.find_callers_imports())
         self._origins = process.first._origins  # noqa: SLF001
-        nodes = self.request["kwargs"]
-        key = json.dumps([self.request["function"], nodes.get(FUNCTION_ARGUMENT)])
+        nodes = self._request["kwargs"]
+        key = json.dumps([self._request["function"], nodes.get(FUNCTION_ARGUMENT)])
         if key not in process.functions:
             process.functions[key] = self.load_function(), self._location
             configure_logging()
@@ -88,7 +90,7 @@ class _Call(FunctionCall, ServedCall):
         imported = {name: digest for name, digest in new.items() if name not in values and not process.is_rebound(name)}
         source = ImportValues(state["imports"]) if state.get("imports") else None
         try:
-            taken = take_import_values(imported, source, self.request["directory"])
+            taken = take_import_values(imported, source, cast("str", self._request["directory"]))
             if own := [name for name, has_value in taken.items() if not has_value]:
                 self.send(stream="stderr", text=f"warning: {format_own_variables(format_variables(own))}\n")
             apply_changes({"values": values} if process.has_state else state, is_private=False)
@@ -96,14 +98,14 @@ class _Call(FunctionCall, ServedCall):
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
         if not process.has_state:
-            separate_streams(self.request["task"].partition("/")[2], self._list_variables(function))
+            separate_streams(self._request["task"].partition("/")[2], self._list_variables(function))
         process.has_state = True
         process.taken.update(new)
 
     def encode_result(self, result: Any) -> Any:
         try:
             encoder = self.create_encoder(self._store, partial(capture_copy, self._store))
-            node = encode_result(result, encoder, INLINE_ITEM_BYTES if self.request["is_item"] else INLINE_BYTES)
+            node = encode_result(result, encoder, INLINE_ITEM_BYTES if self._request["is_item"] else INLINE_BYTES)
             return add_changes(node, self._list_changed_arguments())
         except SerializationError as error:
             self.is_retryable = False
@@ -146,15 +148,17 @@ class _Process:
     def watch_other_threads(self, call: _Call) -> None:
         """Watch the threads that the user's code has started, in which the call is not known."""
         if self._other_effects is None:
-            request = {**call.request, "attempt": f"{call.request['attempt']}-threads", "writer": UNKNOWN_CALL}
+            own = cast("JobRequest", call.request)
+            request: JobRequest = {**own, "attempt": f"{own['attempt']}-threads", "writer": UNKNOWN_CALL}
             effects = WorkerCallEffects(request, call.locate_caller, self.refuse)
             effects.start_call([], [])
             self._other_effects = effects
 
     def refuse(self, message: str) -> NoReturn:
         """Fail all calls at once, because an import is about to destroy a file."""
+        answer: JobAnswer = {"error": message, "retry": False}
         for call in [*self._server.calls.values()]:
-            call.send(answer={"error": message, "retry": False})
+            call.send(answer=answer)
         os._exit(1)
 
     def _pass_on(self, access: Access) -> None:

@@ -19,12 +19,13 @@ import builtins
 import io
 import json
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from os import stat  # Later, `os.stat` reports each call as a use of the file.
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE
+from warrener.sdk.task_process.protocol import JobRequest
 from warrener.sdk.watching import code_graph
 from warrener.sdk.watching.audit_events import is_watched, replace_function, unwatched
 from warrener.sdk.watching.code_graph import CodeGraph, Node
@@ -109,7 +110,7 @@ class PackagedFiles:
         refuse: Fails the job with a message, and without a retry.
     """
 
-    def __init__(self, request: Mapping[str, Any], refuse: Callable[[str], NoReturn]) -> None:
+    def __init__(self, request: JobRequest, refuse: Callable[[str], NoReturn]) -> None:
         self._request = request
         self._refuse = refuse
         self._by_path: dict[str, Node] = {}
@@ -250,5 +251,5 @@ class PackagedFiles:
     def _locate_record(self) -> str:
         import hashlib
 
-        name = hashlib.sha256(os.fsencode(os.path.realpath(self._request["directory"]))).hexdigest()[:32]
+        name = hashlib.sha256(os.fsencode(os.path.realpath(cast("str", self._request["directory"])))).hexdigest()[:32]
         return os.path.join(self._request["site"], OWN_FILES_DIR, name)

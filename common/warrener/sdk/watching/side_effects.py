@@ -23,6 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
+from warrener.sdk.task_process.protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     DELETED,
     LISTED,
@@ -68,7 +69,7 @@ class EffectWatcher:
 
     _refuse: Callable[[str], NoReturn]
 
-    def __init__(self, request: dict[str, Any], locate_caller: Callable[[], str]) -> None:
+    def __init__(self, request: JobRequest, locate_caller: Callable[[], str]) -> None:
         self._request = request
         self._locate_caller = locate_caller
         self._journal = Journal(request["journal"]) if request["journal"] else None

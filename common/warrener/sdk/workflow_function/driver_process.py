@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from warrener.sdk.caller.random_streams import seed_workflow
 from warrener.sdk.caller.state import (
@@ -48,13 +48,8 @@ from warrener.sdk.encoding import (
     SerializationError,
 )
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
-from warrener.sdk.task_process.job import (
-    CATALOG_FILE,
-    PICKLED_MODULE,
-    FunctionCall,
-    find_decorated,
-    get_python_tag,
-)
+from warrener.sdk.task_process.job import FunctionCall, find_decorated
+from warrener.sdk.task_process.protocol import CATALOG_FILE, PICKLED_MODULE, JobRequest, get_python_tag
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher
 from warrener.sdk.watching.packaged_files import load_graph
@@ -78,7 +73,7 @@ class DriverProcess:
     _baseline: Baseline
     _caller: Caller
 
-    def __init__(self, call: FunctionCall, request: dict[str, Any]) -> None:
+    def __init__(self, call: FunctionCall, request: JobRequest) -> None:
         self._call = call
         self._request = request
         self._pid = os.getpid()
@@ -98,8 +93,8 @@ class DriverProcess:
         )
         self._driver = Driver(self, self._values, request["run"], self._catalog["software"])
         if (graph := load_graph(request["code"])) is not None:
-            directory = None if request["is_private"] else request["directory"]
-            self._driver.fingerprints = Fingerprints(graph, directory, partial(_read_packaged_file, request["code"]))
+            project = None if request["is_private"] else cast("str", request["directory"])
+            self._driver.fingerprints = Fingerprints(graph, project, partial(_read_packaged_file, request["code"]))
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None

@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
+from warrener.sdk.task_process.protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     CHANGE_EVENTS,
     CONNECTION_EVENTS,
@@ -60,7 +61,7 @@ class FunctionEffects(EffectWatcher):
     _unseen: UnseenEffects
 
     def __init__(
-        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+        self, request: JobRequest, locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
     ) -> None:
         self._refuse = refuse
         self.is_replaying = False

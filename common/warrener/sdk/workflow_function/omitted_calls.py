@@ -18,6 +18,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from warrener.sdk.task_process.protocol import JobRequest
 from warrener.sdk.watching.journal import CALLS_FILE, read_lines
 from warrener.sdk.watching.side_effects import is_user_code
 
@@ -40,7 +41,7 @@ class CallLog:
         find_lost_file: Returns a file that the call with a signature has written, and that is no longer as it was.
     """
 
-    def __init__(self, request: dict[str, Any], find_lost_file: Callable[[str], str]) -> None:
+    def __init__(self, request: JobRequest, find_lost_file: Callable[[str], str]) -> None:
         path = os.path.join(request["journal"], CALLS_FILE)
         os.makedirs(request["journal"], mode=0o700, exist_ok=True)
         # It stays open, because opening it later would look like the function's own use of a file.

@@ -24,7 +24,7 @@ from importlib.machinery import SourceFileLoader
 from importlib.util import MAGIC_NUMBER, source_hash
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from cachetools import LRUCache, TTLCache
 
@@ -56,7 +56,7 @@ from warrener.sdk.encoding import (
     iter_references,
 )
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.task_process.job import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, is_executor_call
+from warrener.sdk.task_process.protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
 from warrener.sdk.watching.path_marks import UPDATE
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.targets.redaction import SecretRedactor
@@ -133,8 +133,8 @@ class FunctionJobs:
         support = self.get_support_dir(dispatch)
         project_dir = self._files.get_project_dir(spec)
         code = {n: path if host.is_local else support / n for n, path in self.get_code_dirs(dispatch, spec).items()}
-        request = {
-            "function": spec.function,
+        request: JobRequest = {
+            "function": cast("str", spec.function),
             "kwargs": replace_url_arguments(self._files.adapt_arguments(spec).kwargs, spec.inputs),
             "code": str(code["code"]),
             "values": str(self.get_values_dir(dispatch)),
