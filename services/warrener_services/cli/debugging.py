@@ -47,8 +47,9 @@ from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError, drop_hidden_arguments
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.task_process.job import bind_positional, decode_argument, find_decorated, is_internal
+from warrener.sdk.task_process.job import bind_positional, decode_argument, find_decorated
 from warrener.sdk.task_process.protocol import PICKLED_MODULE
+from warrener.sdk.task_process.tracebacks import is_internal
 from warrener.sdk.values.serialization import Decoder
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider

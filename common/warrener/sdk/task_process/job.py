@@ -6,12 +6,11 @@
 from __future__ import annotations
 
 import importlib
-import importlib.machinery
 import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -34,6 +33,7 @@ from warrener.sdk.encoding import (
 from warrener.sdk.introspection.signatures import read_signature
 from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
 from warrener.sdk.storage import ValueStore, list_tree
+from warrener.sdk.task_process.import_hook import PackageFinder
 from warrener.sdk.task_process.protocol import (
     CATALOG_FILE,
     COMMAND_LINE_FILE,
@@ -44,10 +44,11 @@ from warrener.sdk.task_process.protocol import (
     get_python_tag,
     is_executor_call,
 )
+from warrener.sdk.task_process.tracebacks import PackageSources, format_error
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
-from warrener.sdk.watching.side_effects import is_user_code
+from warrener.sdk.watching.side_effects import is_inside
 
 if TYPE_CHECKING:
     from warrener.sdk.caller.state import ImportValues
@@ -62,91 +63,21 @@ _ATTEMPT_VARIABLES = frozenset(
     f"WARRENER_{name}" for name in ("TASK", "ATTEMPT", "OUTPUT", "PROGRESS", "LAST_PROGRESS", "CHECKPOINT", "RESUME")
 )
 """The variables that differ between the calls of a run. A top level that reads one cannot be shared."""
-_LOCK_HINT = (
-    "Every task imports the module again, while its caller has locked this database. Open and close the connection "
-    "inside the tasks, or use read_only=True everywhere. "
-)
 _IMMUTABLE_TYPES = (str, bytes, int, float, bool, type(None))
-_SDK_DIR = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
 class UndeclaredFileError(Exception):
-    """A function that is meant for the workflow's directory has left a file in a private one."""
+    """A function that is meant for the workflow's directory has left a file in a private one.
 
-
-class _PackageFinder:
-    """Imports modules from the code package, even if the function adds its project to `sys.path`.
-
-    A module gets its original `__file__`, so that it finds the data files next to it. In a private directory, that of a
-    top-level module points there instead, so that it finds exactly the declared inputs, and a package has its own data.
+    Stored exceptions name this class with its module, so it must not move.
     """
-
-    def __init__(self, code: str, origins: dict[str, str], directory: str, *, is_private: bool) -> None:
-        self._code = code
-        self._origins = origins
-        self._directory = directory
-        self._is_private = is_private
-        self.on_import: Callable[[Any], None] | None = None
-        self.imports: ImportValues | None = None
-
-    def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
-        base = name.replace(".", "/")
-        file = next((file for file in (f"{base}/__init__.py", f"{base}.py") if file in self._origins), None)
-        spec: Any = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
-        if spec and file and not (self._is_private and "/" in file):
-            spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[file]))
-        if spec:
-            spec.loader = _PackageLoader(name, spec.loader.path, self)
-        return spec
-
-
-class _PackageLoader(importlib.machinery.SourceFileLoader):
-    """Executes a module with the constants of its caller's import, and reports it."""
-
-    def __init__(self, name: str, path: str, finder: _PackageFinder) -> None:
-        super().__init__(name, path)
-        self._finder = finder
-
-    def exec_module(self, module: Any) -> None:
-        imports = self._finder.imports
-        if imports is not None and any(name.startswith(f"{self.name}:") for name in imports.constants):
-            code: Any = self.get_code(self.name)
-            exec(code, vars(module), _Assignments(module, imports))  # noqa: S102
-        else:
-            super().exec_module(module)
-        if self._finder.on_import is not None:
-            self._finder.on_import(module)
-
-
-class _Assignments(MutableMapping[str, Any]):
-    """The namespace of a module, which passes what its top level assigns through `ImportValues.substitute`."""
-
-    def __init__(self, module: Any, imports: ImportValues) -> None:
-        self._variables: dict[str, Any] = vars(module)
-        self._prefix = f"{module.__name__}:"
-        self._imports = imports
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        self._variables[name] = self._imports.substitute(self._prefix + name, value)
-
-    def __getitem__(self, name: str) -> Any:
-        return self._variables[name]
-
-    def __delitem__(self, name: str) -> None:
-        del self._variables[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._variables)
-
-    def __len__(self) -> int:
-        return len(self._variables)
 
 
 class FunctionCall:
     """One call of a function."""
 
     _effects: JobEffects
-    _finder: _PackageFinder
+    _finder: PackageFinder
     _watcher: FileWatcher
     _directory_after_import: str
 
@@ -167,7 +98,7 @@ class FunctionCall:
         self._started_s = time.time() - _CLOCK_SLACK_S
         self._directory = os.getcwd()
         self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
-        self._origins: dict[str, str] = {}
+        self.sources = PackageSources(self._code, {})
         self.is_retryable = True
         self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
         self._returned: list[str] = []
@@ -199,7 +130,9 @@ class FunctionCall:
         request = self._request
         with unwatched(), open(os.path.join(request["support"], "inputs"), "rb") as file:
             self._inputs = json.load(file)
-        self._watcher.declare([*request["inputs"], *request["outputs"]], [*self._inputs, *self._origins.values()])
+        self._watcher.declare(
+            [*request["inputs"], *request["outputs"]], [*self._inputs, *self.sources.origins.values()]
+        )
 
     def _guard_imports(self, refuse: Callable[[str], NoReturn]) -> None:
         from warrener.sdk.task_process.job_effects import JobEffects  # A workflow function's process has no use for it.
@@ -225,7 +158,7 @@ class FunctionCall:
         return "changed files or a started program" if self._effects.has_import_effects else ""
 
     def _continue_from(self, imported: FunctionCall) -> None:
-        self._directory, self._origins, self._finder = imported._directory, imported._origins, imported._finder
+        self._directory, self.sources, self._finder = imported._directory, imported.sources, imported._finder
         self._watcher, self._effects = imported._watcher, imported._effects
         self.shared_generators = imported.shared_generators
         self._declare_files()
@@ -241,7 +174,9 @@ class FunctionCall:
             function = getattr(find_decorated(function), "function", function)
         plain = _unwrap(function)
         if (code := getattr(plain, "__code__", None)) is not None:
-            self._location = f"{self.get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+            self._location = (
+                f"{self.sources.get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+            )
         return function
 
     def decode_hidden_argument(self, name: str) -> dict[str, Any]:
@@ -341,7 +276,7 @@ class FunctionCall:
     def _list_variables(self, function: Any) -> list[object]:
         """Return the global variables of the user's modules, and those that a pickled function has brought along."""
         plain = getattr(function, "function", function)
-        names = (name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in self._origins)
+        names = (name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in self.sources.origins)
         namespaces = [getattr(plain, "__globals__", {}), *(vars(sys.modules[n]) for n in names if n in sys.modules)]
         variables = [*self.shared_generators, *(value for namespace in namespaces for value in namespace.values())]
         for cell in getattr(plain, "__closure__", None) or ():
@@ -373,7 +308,7 @@ class FunctionCall:
         """Raise `UndeclaredFileError` if the function has written to its copy of a file from a private directory."""
         directory = os.path.realpath(self._arguments)
         for name in list_written_files(directory, given):
-            if not any(_is_inside(os.path.join(directory, name), path) for path in self._returned):
+            if not any(is_inside(os.path.join(directory, name), path) for path in self._returned):
                 self.is_retryable = False
                 raise UndeclaredFileError(
                     f"{self._location} wrote {name.partition('/')[2]}, but has only a copy of what another task has "
@@ -382,23 +317,17 @@ class FunctionCall:
 
     def locate_caller(self) -> str:
         """Return the line of the user's code that is executing."""
-        frames = []
-        frame: Any = sys._getframe()  # noqa: SLF001
-        while frame is not None and not is_user_code(frame.f_code.co_filename, self._code):
-            frames += [] if is_internal(frame.f_code.co_filename) else [frame]
-            frame = frame.f_back
-        frame = frame or next(iter(frames), None)  # The workflow may come from an installed package.
-        return "" if frame is None else f"{self.get_display_name(frame.f_code.co_filename)}:{frame.f_lineno}"
+        return self.sources.locate_caller()
 
     def describe_error(self, error: BaseException) -> str:
         """Return an exception's message, in which the paths of a private directory are relative."""
-        message = (_LOCK_HINT if _is_locked_at_import(error) else "") + _describe_error(error)
+        message = format_error(error)
         return message.replace(f"{self._directory}/", "") if self._is_private else message
 
     def describe_failure(self, error: BaseException) -> tuple[JobAnswer, str]:
         """Return the answer of a call that has raised an exception, and the text for its log."""
         message = self.describe_error(error)
-        details = self.format_traceback(error) if self.is_retryable else f"{message}\n"
+        details = self.sources.format_traceback(error) if self.is_retryable else f"{message}\n"
         store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
         answer: JobAnswer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
         exception = self.encode_exception(error, details, store)
@@ -424,15 +353,10 @@ class FunctionCall:
         path = os.path.join(self._code, ORIGINS_FILE)
         if os.path.exists(path):
             with open(path, "rb") as file:
-                self._origins = json.load(file)
-        own = {name.partition("/")[0].removesuffix(".py") for name in self._origins}
-        for package in filter(sys.modules.__contains__, own):  # A standard module with the same name is loaded.
-            for name in [name for name in sys.modules if name.partition(".")[0] == package]:
-                del sys.modules[name]
-        sys.path.insert(1, self._code)
-        finder = _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private)
+                self.sources = PackageSources(self._code, json.load(file))
+        finder = PackageFinder(self._code, self.sources.origins, self._directory, is_private=self._is_private)
         finder.on_import = on_import
-        sys.meta_path.insert(0, finder)
+        finder.install()
         self._finder = finder
         sys.argv[:] = self._read_command_line()
 
@@ -495,12 +419,12 @@ class FunctionCall:
     def _capture_path(self, path: Any) -> dict[str, Any] | None:
         """Store the file or directory at a returned path if the caller cannot see it. Any other is only a name."""
         full = os.path.abspath(path)
-        if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
+        if not (os.path.isfile(full) or os.path.isdir(full)) or is_inside(self._directory, full):
             return None
-        if any(_is_inside(full, os.path.realpath(store)) for store in (self._store.directory, self._arguments)):
+        if any(is_inside(full, os.path.realpath(store)) for store in (self._store.directory, self._arguments)):
             self._returned.append(full)
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
-        if self._is_private and _is_inside(full, self._directory):
+        if self._is_private and is_inside(full, self._directory):
             self._returned.append(full)
             # An absolute path in the private directory would differ in every attempt, and so would cache keys.
             original = {} if os.path.isabs(path) else {"path": str(path)}
@@ -517,31 +441,6 @@ class FunctionCall:
             return False
         entries = (os.path.join(os.path.dirname(path), name) for name in list_tree(path))
         return all(os.lstat(entry).st_ctime >= self._started_s for entry in entries)
-
-    def get_display_name(self, path: str) -> str:
-        """Return the path of a source file as the user knows it."""
-        name = os.path.relpath(path, self._code) if _is_inside(path, self._code) else path
-        return self._origins.get(name, name)
-
-    def format_traceback(self, error: BaseException) -> str:
-        """Return a traceback without the frames of this package, and with the user's own file names."""
-        import traceback
-
-        summary = traceback.TracebackException.from_exception(error)
-        pending: list[Any] = [summary]
-        while pending:
-            item = pending.pop()
-            frames = [frame for frame in item.stack if not is_internal(frame.filename)]
-            if item is summary:  # An `async def` function is called by the event loop.
-                while frames and f"{os.sep}asyncio{os.sep}" in frames[0].filename:
-                    del frames[0]
-            item.stack[:] = frames
-            pending += filter(None, (item.__cause__, item.__context__, *(getattr(item, "exceptions", None) or ())))
-        # The names are replaced last, so that the source lines come from the package and not from an edited file.
-        text = "".join(summary.format())
-        for name, origin in self._origins.items():
-            text = text.replace(f'File "{os.path.join(self._code, name)}"', f'File "{origin}"')
-        return text
 
 
 def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> Any:
@@ -599,17 +498,8 @@ async def _await(awaitable: Any) -> Any:
     return await awaitable
 
 
-def _is_inside(path: str, directory: str) -> bool:
-    return f"{path}{os.sep}".startswith(f"{directory.rstrip(os.sep)}{os.sep}")
-
-
 def _shorten(text: str, length: int) -> str:
     return text.encode("utf-8", "replace").decode()[:length]
-
-
-def is_internal(filename: str) -> bool:
-    """Return whether a source file is one that tracebacks leave out."""
-    return _is_inside(filename, _SDK_DIR) or filename.startswith("<frozen importlib") or filename == importlib.__file__
 
 
 def configure_logging() -> None:
@@ -618,24 +508,6 @@ def configure_logging() -> None:
         from warrener.sdk.caller.task_logging import show_own_records
 
         show_own_records()
-
-
-def _is_locked_at_import(error: BaseException) -> bool:
-    """Return whether the top level of a module has failed to open a DuckDB database that another process has."""
-    import traceback
-
-    if "duckdb" not in type(error).__module__ or "Could not set lock" not in str(error):
-        return False
-    return any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
-
-
-def _describe_error(error: BaseException) -> str:
-    import traceback
-
-    summary = traceback.TracebackException(type(error), error, None)
-    summary.__notes__ = None
-    message = list(summary.format_exception_only())[-1].strip()
-    return message.removeprefix("warrener.sdk.encoding.").removeprefix(f"{__name__}.UndeclaredFileError: ")
 
 
 def write_answer(answer: JobAnswer, path: str = "") -> None:

@@ -64,7 +64,7 @@ class _Call(FunctionCall, ServedCall):
         if process.first is self:
             self._prepare_imports(process.note_import)
             self.take_constants_from(self.find_callers_imports())
-        self._origins = process.first._origins  # noqa: SLF001
+        self.sources = process.first.sources
         nodes = self._request["kwargs"]
         key = json.dumps([self._request["function"], nodes.get(FUNCTION_ARGUMENT)])
         if key not in process.functions:

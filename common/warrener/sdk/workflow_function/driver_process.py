@@ -115,7 +115,7 @@ class DriverProcess:
         if error is None and self._imports is not None:
             self._imports.delete_unused()
         if error is not None:
-            details = self._call.format_traceback(error)
+            details = self._call.sources.format_traceback(error)
             if not (isinstance(error, CancelledError) or end["failed_calls"]):  # A task's log has its own traceback.
                 sys.stderr.write(details)
             end |= self._values.encode_exception(partial(self._call.encode_exception, error, details))
@@ -235,7 +235,7 @@ class DriverProcess:
         while trace is not None:
             filename = trace.tb_frame.f_code.co_filename
             if filename.startswith(self._request["code"]):
-                location = f"{self._call.get_display_name(filename)}:{trace.tb_lineno}: "
+                location = f"{self._call.sources.get_display_name(filename)}:{trace.tb_lineno}: "
             trace = trace.tb_next
         return location
 
