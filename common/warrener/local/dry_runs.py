@@ -24,8 +24,8 @@ from warrener.packaging.python_definitions import DefinitionBuilder
 from warrener.packaging.user_code import convert_user_error, get_code, locate_caller
 from warrener.sdk.caller.state import Caller, record_baseline
 from warrener.sdk.futures import ACTIVE_RUNNER
+from warrener.sdk.job_protocol import CATALOG_FILE
 from warrener.sdk.state_encryption import create_key
-from warrener.sdk.task_process.protocol import CATALOG_FILE
 from warrener.sdk.watching.code_graph import CodeGraph
 from warrener.sdk.watching.packaged_files import GRAPH_FILE
 from warrener.sdk.workflow_function.call_values import CallValues, Source

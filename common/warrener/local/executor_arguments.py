@@ -40,8 +40,8 @@ from warrener.sdk.encoding import CODE_ARGUMENT, FUNCTION_ARGUMENT, TAG, VALUE, 
 from warrener.sdk.executor_calls import ExecutorCall, restore_proxy
 from warrener.sdk.introspection.signatures import bind_arguments
 from warrener.sdk.introspection.user_modules import is_user_module
+from warrener.sdk.job_protocol import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
 from warrener.sdk.storage import ConstantStore, build_reference
-from warrener.sdk.task_process.protocol import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.variables import is_code, list_related_modules
 from warrener.sdk.watching.code_graph import CodeGraph

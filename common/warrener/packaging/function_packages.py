@@ -45,9 +45,9 @@ from warrener.sdk.caller.imported_files import MAX_DATA_FILE_BYTES, OWN_PACKAGES
 from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import DecoratedFunction
+from warrener.sdk.job_protocol import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
 from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import ConstantStore
-from warrener.sdk.task_process.protocol import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
 from warrener.sdk.values.serialization import get_class_tag
 from warrener.sdk.watching.code_graph import IMPORTS, CodeGraph
 from warrener.sdk.watching.packaged_files import DATA_MARKER_FILE, EARLIER_MARKER_FILE, GRAPH_FILE

@@ -48,8 +48,8 @@ from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.conversion import describe_type, get_module_name
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, TAG, VALUE, SerializationError
+from warrener.sdk.job_protocol import COMMAND_LINE_FILE
 from warrener.sdk.storage import ConstantStore, build_reference
-from warrener.sdk.task_process.protocol import COMMAND_LINE_FILE
 from warrener.sdk.values.parameter_types import get_main_type
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.workflow_function.driver import DRIVER_TASK

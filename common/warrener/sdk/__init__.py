@@ -9,6 +9,6 @@ watching/           in both of these
 values/             wherever a value is stored or loaded
 introspection/      everywhere
 
-The modules at this level are the public API, the entry points, and those whose paths stand in stored pickles. None of
-them may move.
+The modules at this level are the public API, the entry points with their protocol, and those whose paths stand in
+stored pickles. None of them may move.
 """

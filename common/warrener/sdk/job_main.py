@@ -6,8 +6,8 @@ import json
 import os
 import sys
 
+from warrener.sdk.job_protocol import CALL_ENV_PREFIX, JobRequest, is_executor_call
 from warrener.sdk.task_process.job import FunctionCall, write_answer
-from warrener.sdk.task_process.protocol import CALL_ENV_PREFIX, JobRequest, is_executor_call
 
 
 def take_request() -> JobRequest:

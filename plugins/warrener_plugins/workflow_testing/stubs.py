@@ -37,8 +37,8 @@ from warrener.model.task_kinds import TaskKind
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import encode_exception
+from warrener.sdk.job_protocol import PICKLED_MODULE
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
-from warrener.sdk.task_process.protocol import PICKLED_MODULE
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader

@@ -45,10 +45,10 @@ from warrener.runtime.logs import configure_logs
 from warrener.sdk.caller.state import apply_changes
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError, drop_hidden_arguments
+from warrener.sdk.job_protocol import PICKLED_MODULE
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.task_process.job import bind_positional, decode_argument, find_decorated
-from warrener.sdk.task_process.protocol import PICKLED_MODULE
 from warrener.sdk.task_process.tracebacks import is_internal
 from warrener.sdk.values.serialization import Decoder
 from warrener.worker.executor import AssignedAttempt

@@ -26,7 +26,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.model.ids import RunId
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.task_process.protocol import BOOTSTRAP, JobAnswer, JobRequest
+from warrener.sdk.job_protocol import BOOTSTRAP, JobAnswer, JobRequest
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.processes import WorkerProcesses

@@ -25,7 +25,7 @@ from warrener.formats.sizes import format_binary_size
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
-from warrener.sdk.task_process.protocol import JobAnswer
+from warrener.sdk.job_protocol import JobAnswer
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.function_pools import IMPORT_TIMEOUT_S
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
@@ -95,7 +95,7 @@ def get_job_output(
 
 
 def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader, redactor: SecretRedactor) -> None:
-    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.task_process.protocol`."""
+    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.job_protocol`."""
     if isinstance(status, JobLost) or status.exit_code != 1 or status.stop_reason is not None or status.out_of_memory:
         return
     try:

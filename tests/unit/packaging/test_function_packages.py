@@ -18,7 +18,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.uploads import Upload
 from warrener.sdk.caller.imported_files import MAX_DATA_FILE_BYTES, watch_imports
-from warrener.sdk.task_process.protocol import CATALOG_FILE
+from warrener.sdk.job_protocol import CATALOG_FILE
 
 ETL = """\
 import json, pytest

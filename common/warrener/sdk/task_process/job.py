@@ -1,6 +1,6 @@
 """Calls the function of a job, in a process of its own that `warrener.sdk.job_main` has started.
 
-`warrener.sdk.task_process.protocol` describes the request and the answer.
+`warrener.sdk.job_protocol` describes the request and the answer.
 """
 
 from __future__ import annotations
@@ -31,10 +31,7 @@ from warrener.sdk.encoding import (
     get_tag,
 )
 from warrener.sdk.introspection.signatures import read_signature
-from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
-from warrener.sdk.storage import ValueStore, list_tree
-from warrener.sdk.task_process.import_hook import PackageFinder
-from warrener.sdk.task_process.protocol import (
+from warrener.sdk.job_protocol import (
     CATALOG_FILE,
     COMMAND_LINE_FILE,
     ORIGINS_FILE,
@@ -44,6 +41,9 @@ from warrener.sdk.task_process.protocol import (
     get_python_tag,
     is_executor_call,
 )
+from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
+from warrener.sdk.storage import ValueStore, list_tree
+from warrener.sdk.task_process.import_hook import PackageFinder
 from warrener.sdk.task_process.tracebacks import PackageSources, format_error
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.watching.audit_events import unwatched

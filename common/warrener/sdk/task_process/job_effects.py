@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, cast
 
-from warrener.sdk.task_process.protocol import JobRequest
+from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     CHANGE_EVENTS,
     DELETED,

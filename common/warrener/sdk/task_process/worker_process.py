@@ -35,10 +35,10 @@ from warrener.sdk.encoding import (
     SerializationError,
     drop_hidden_arguments,
 )
+from warrener.sdk.job_protocol import JobAnswer, JobRequest
 from warrener.sdk.task_process.finalization import finalize
 from warrener.sdk.task_process.job import FunctionCall, add_changes, bind_positional, configure_logging
 from warrener.sdk.task_process.job_effects import JOB_EVENTS, WorkerCallEffects
-from warrener.sdk.task_process.protocol import JobAnswer, JobRequest
 from warrener.sdk.values.call_results import capture_copy, encode_result
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES
 from warrener.sdk.watching.audit_events import Access, subscribe

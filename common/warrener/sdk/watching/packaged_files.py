@@ -25,7 +25,7 @@ from os import stat  # Later, `os.stat` reports each call as a use of the file.
 from typing import Any, NoReturn, cast
 
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE
-from warrener.sdk.task_process.protocol import JobRequest
+from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching import code_graph
 from warrener.sdk.watching.audit_events import is_watched, replace_function, unwatched
 from warrener.sdk.watching.code_graph import CodeGraph, Node

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from warrener.sdk.task_process.protocol import JobRequest
+from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     DELETED,
     LISTED,

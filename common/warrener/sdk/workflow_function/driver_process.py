@@ -48,8 +48,8 @@ from warrener.sdk.encoding import (
     SerializationError,
 )
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
+from warrener.sdk.job_protocol import CATALOG_FILE, PICKLED_MODULE, JobRequest, get_python_tag
 from warrener.sdk.task_process.job import FunctionCall, find_decorated
-from warrener.sdk.task_process.protocol import CATALOG_FILE, PICKLED_MODULE, JobRequest, get_python_tag
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher
 from warrener.sdk.watching.packaged_files import load_graph

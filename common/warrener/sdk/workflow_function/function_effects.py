@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
-from warrener.sdk.task_process.protocol import JobRequest
+from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import (
     CHANGE_EVENTS,
     CONNECTION_EVENTS,

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from warrener.sdk.task_process.protocol import JobRequest
+from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.journal import CALLS_FILE, read_lines
 from warrener.sdk.watching.side_effects import is_user_code
 

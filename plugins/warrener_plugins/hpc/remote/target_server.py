@@ -51,7 +51,7 @@ from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
-"""Marks a job that calls a Python function. See `warrener.sdk.task_process.protocol`."""
+"""Marks a job that calls a Python function. See `warrener.sdk.job_protocol`."""
 
 
 def main(options: dict[str, Any]) -> None:

@@ -106,7 +106,7 @@ async def _read_python_words(gateway: GatewayContext, project: str, package: str
         return frozenset()
     if (words := _python_words.get(package)) is not None:
         return words
-    from warrener.sdk.task_process.protocol import CATALOG_FILE
+    from warrener.sdk.job_protocol import CATALOG_FILE
 
     try:
         manifest = await gateway.contents.read_manifest(project, package)

@@ -55,8 +55,8 @@ from warrener.sdk.encoding import (
     get_named_files,
     iter_references,
 )
+from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.task_process.protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
 from warrener.sdk.watching.path_marks import UPDATE
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.targets.redaction import SecretRedactor

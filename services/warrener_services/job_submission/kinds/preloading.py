@@ -15,7 +15,7 @@ from pathlib import Path
 
 from warrener.fs.python_imports import iter_imports, list_with_parents, parse_source
 from warrener.fs.safe_io import read_regular_file
-from warrener.sdk.task_process.protocol import PICKLED_MODULE
+from warrener.sdk.job_protocol import PICKLED_MODULE
 
 _MAX_FILE_BYTES = 4 * 1024 * 1024
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
