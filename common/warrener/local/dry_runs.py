@@ -29,7 +29,8 @@ from warrener.sdk.state_encryption import create_key
 from warrener.sdk.watching.code_graph import CodeGraph
 from warrener.sdk.watching.packaged_files import GRAPH_FILE
 from warrener.sdk.workflow_function.call_values import CallValues, Source
-from warrener.sdk.workflow_function.driver import Call, Driver
+from warrener.sdk.workflow_function.calls import Call
+from warrener.sdk.workflow_function.driver import Driver
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
 
 MAX_CALLS = 20_000
@@ -56,10 +57,11 @@ class _SimulatedRun(Driver):
         assert workflow.function is not None
         assert workflow.package is not None
         catalog = json.loads(workflow.package.modules[CATALOG_FILE])
-        super().__init__(self, CallValues(self, f"{scratch}/new", f"{scratch}/fetched", ""), "", catalog["software"])
-        self._fingerprints = catalog["fingerprints"]
         graph = CodeGraph(json.loads(workflow.package.modules[GRAPH_FILE]))
-        self.fingerprints = Fingerprints(graph, str(workflow.directory), workflow.package.modules.__getitem__)
+        fingerprints = Fingerprints(graph, str(workflow.directory), workflow.package.modules.__getitem__)
+        values = CallValues(self, f"{scratch}/new", f"{scratch}/fetched", "")
+        super().__init__(self, values, "", catalog["software"], fingerprints)
+        self._fingerprints = catalog["fingerprints"]
         self._server = server
         self._file = get_code(workflow.function.function).co_filename
         baseline = record_baseline(workflow.function.__module__)

@@ -52,7 +52,7 @@ from warrener.sdk.job_protocol import COMMAND_LINE_FILE
 from warrener.sdk.storage import ConstantStore, build_reference
 from warrener.sdk.values.parameter_types import get_main_type
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
-from warrener.sdk.workflow_function.driver import DRIVER_TASK
+from warrener.sdk.workflow_function.call_names import DRIVER_TASK
 from warrener.sdk.workflow_function.task_fields import (
     ENVIRONMENT_OPTIONS,
     FieldBuilder,

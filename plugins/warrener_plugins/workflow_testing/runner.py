@@ -34,7 +34,7 @@ from warrener.sdk.encoding import VALUES_DIR
 from warrener.sdk.state_encryption import create_key
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.values.serialization import Decoder, to_plain_json
-from warrener.sdk.workflow_function.driver import DRIVER_TASK
+from warrener.sdk.workflow_function.call_names import DRIVER_TASK
 from warrener.worker.startup import get_site
 from warrener.workflows.loader import set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition

@@ -13,12 +13,9 @@ import warrener
 import warrener_services
 
 LOW_LIMITS: dict[str, dict[str, float]] = {
-    "warrener/sdk/workflow_function/driver.py": {
-        "MAX_TURN_CALLS": 1,
-        "_MAX_TURN_BYTES": 2_000,
-        "_MAX_EDGES": 2,
-        "_MAX_COROUTINES": 1,
-    },
+    "warrener/sdk/workflow_function/history.py": {"MAX_TURN_CALLS": 1, "_MAX_TURN_BYTES": 2_000},
+    "warrener/sdk/workflow_function/calls.py": {"MAX_EDGES": 2},
+    "warrener/sdk/workflow_function/driver.py": {"_MAX_COROUTINES": 1},
     "warrener/sdk/workflow_function/driver_process.py": {"_MAX_WRITE_BYTES": 64},
     "warrener/sdk/watching/file_access.py": {"_MAX_ENTRIES": 3, "_MAX_REPORT_BYTES": 40},
     "warrener/runner/function_server.py": {"_IDLE_TIMEOUT_S": 0.2},

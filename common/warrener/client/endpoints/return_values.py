@@ -17,7 +17,7 @@ from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_dig
 from warrener.sdk.exceptions import build_exception, decode_exception
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
 from warrener.sdk.values.serialization import Decoder
-from warrener.sdk.workflow_function.driver import DRIVER_TASK
+from warrener.sdk.workflow_function.call_names import DRIVER_TASK
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView

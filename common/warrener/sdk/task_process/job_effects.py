@@ -7,14 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, cast
 
 from warrener.sdk.job_protocol import JobRequest
-from warrener.sdk.watching.audit_events import (
-    CHANGE_EVENTS,
-    DELETED,
-    EMPTIED,
-    EMPTY_TABLE_EVENT,
-    subscribe,
-    unwatched,
-)
+from warrener.sdk.watching.audit_events import CHANGE_EVENTS, DELETED, EMPTIED, EMPTY_TABLE_EVENT, subscribe, unwatched
 from warrener.sdk.watching.journal import (
     APPENDED,
     CREATED,

@@ -24,13 +24,7 @@ from contextlib import suppress
 from typing import Any, NoReturn
 
 from warrener.sdk.job_protocol import JobRequest
-from warrener.sdk.watching.audit_events import (
-    DELETED,
-    LISTED,
-    Access,
-    replace_function,
-    unwatched,
-)
+from warrener.sdk.watching.audit_events import DELETED, LISTED, Access, replace_function, unwatched
 from warrener.sdk.watching.journal import (
     CALLS_FILE,
     CREATED,

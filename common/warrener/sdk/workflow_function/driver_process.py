@@ -54,7 +54,8 @@ from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher
 from warrener.sdk.watching.packaged_files import load_graph
 from warrener.sdk.workflow_function.call_values import CallValues, Source
-from warrener.sdk.workflow_function.driver import Call, Driver
+from warrener.sdk.workflow_function.calls import Call
+from warrener.sdk.workflow_function.driver import Driver
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
 from warrener.sdk.workflow_function.function_effects import FunctionEffects
 from warrener.sdk.workflow_function.omitted_calls import CallLog
@@ -91,10 +92,11 @@ class DriverProcess:
         self._values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
-        self._driver = Driver(self, self._values, request["run"], self._catalog["software"])
+        fingerprints = None
         if (graph := load_graph(request["code"])) is not None:
             project = None if request["is_private"] else cast("str", request["directory"])
-            self._driver.fingerprints = Fingerprints(graph, project, partial(_read_packaged_file, request["code"]))
+            fingerprints = Fingerprints(graph, project, partial(_read_packaged_file, request["code"]))
+        self._driver = Driver(self, self._values, request["run"], self._catalog["software"], fingerprints)
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None

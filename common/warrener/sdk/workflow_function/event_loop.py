@@ -40,7 +40,7 @@ _THREADS = "a thread"
 
 
 class Call(Protocol):
-    """What the loop needs from a `warrener.sdk.workflow_function.driver.Call`."""
+    """What the loop needs from a `warrener.sdk.workflow_function.calls.Call`."""
 
     end: Any
     on_end: list[Callable[[], None]]
@@ -49,8 +49,8 @@ class Call(Protocol):
 class LoopHost(Protocol):
     """What the loop needs from its `warrener.sdk.workflow_function.driver.Driver`."""
 
-    elapsed_s: float
-
+    @property
+    def elapsed_s(self) -> float: ...
     def start_poll(self) -> Any: ...
     def start_timer(self, delay: Any, *, is_earliest: bool = False) -> Any: ...
     def cancel(self, call: Any) -> None: ...

@@ -98,7 +98,7 @@ def report(
 
 def _add_results(client: Client, content: RunReport) -> RunReport:
     """Return a report with what the run's function has returned, and with the files that the run has published."""
-    from warrener.sdk.workflow_function.driver import DRIVER_TASK
+    from warrener.sdk.workflow_function.call_names import DRIVER_TASK
     from warrener_services.gateway.web.embedded_results import embed_files
     from warrener_services.gateway.web.run_results import build_run_results
 
