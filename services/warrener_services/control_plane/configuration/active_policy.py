@@ -12,9 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.formats.validation_messages import (
-    suggest_name,
-)
+from warrener.formats.validation_messages import suggest_name
 from warrener.model.task_kinds import WORKERLESS_KINDS
 from warrener.model.users import OWNER_SEPARATOR, Role
 from warrener.scheduling.limits import (
@@ -129,6 +127,7 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
     attributes = {"workflow": plan.name, "owner": run.owner, "project": run.project}
     rule = next(
         (candidate for candidate in scheduling_policy.rules if parse_requirement(candidate.when).matches(attributes)),
+        _EMPTY_RULE,
     )
     cache: dict[object, dict[str, Any]] = {}
     tasks = []
