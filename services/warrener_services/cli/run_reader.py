@@ -24,6 +24,8 @@ _DATA_FIELDS = frozenset(
     {"approval_fields", "counts", "detail", "exception", "output", "param_summary", "params", "spec"}
 )
 """The fields that hold plain JSON. In any other field, an object is a nested model."""
+_MAP_FIELD = "results"
+"""The exception, which has a model for each task."""
 
 
 class JsonView:
@@ -43,6 +45,8 @@ class JsonView:
             raise GatewayUnavailableError(
                 f"the response is not a valid gateway response: {name} is missing or invalid"
             ) from None
+        if name == _MAP_FIELD and isinstance(value, dict):
+            return {key: JsonView(item) for key, item in value.items()}
         return value if name in _DATA_FIELDS else _wrap(value)
 
     def model_dump(self, *, mode: str) -> Json:

@@ -41,6 +41,8 @@ def assert_same(view: Any, model: Any) -> None:
     elif isinstance(model, list):
         for pair in zip(view, model, strict=True):
             assert_same(*pair)
+    elif isinstance(model, dict) and any(isinstance(value, BaseModel) for value in model.values()):
+        assert_same([*view.values()], [*model.values()])
     else:
         assert view == model
 
