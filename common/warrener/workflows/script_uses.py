@@ -63,6 +63,14 @@ class ScriptUses(NamedTuple):
     is_open: bool = False
 
 
+def list_import_roots(script: str) -> list[str]:
+    """Return the directories from which a `script` imports what is neither beside it nor installed.
+
+    Snakemake takes the directory of the Snakefile, which is the project's root or, in its standard layout, `workflow`.
+    """
+    return ["workflow", "."] if script.startswith("workflow/") else ["."]
+
+
 class ScriptScanner:
     """Examines the scripts of one directory, and reads each file once. All methods block on disk I/O.
 
@@ -90,6 +98,7 @@ class ScriptScanner:
         if request.code is None and os.path.islink(full_path := self._join(script)):  # noqa: PTH114
             own.append(os.path.relpath(Path(full_path).resolve().parent, self._directory))
         inherited = self._env["PYTHONPATH"].split(":") if self._env.get("PYTHONPATH") else []
+        inherited += list_import_roots(script)[:-1]  # The last one is among its own.
         searched = set[tuple[str, tuple[str, ...]]]()
         while True:  # A module may extend the search path of all others.
             entries = {*request.search_path, *inherited, *(one for file in found.values() for one in file.search_path)}

@@ -121,6 +121,22 @@ def test_python_script_runs_as_a_main_module_with_its_imports(terminal: Terminal
     assert read_result(terminal, "out") == "1\n2\n" + "n4b [1]/1.csv b [1]/2.csv\n" * 2
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("workdir", ["private", "project"])
+@pytest.mark.parametrize("root", ["", "workflow/"])
+def test_script_imports_from_the_root_and_follows_edits_of_the_module(terminal: Terminal, workdir, root) -> None:
+    script = "import colorsys\nfrom scripts.common import RATE\nprint(RATE, file=open(snakemake.output[0], 'w'))"
+    files = {f"{root}scripts/a.py": script, f"{root}colorsys.py": "raise SystemExit('hides an installed module')"}
+    task = {"script": f"{root}scripts/a.py", "outputs": ["out"], "workdir": workdir}
+    results = []
+    for rate in (1, 22):
+        module = {f"{root}scripts/common.py": f"RATE = {rate}"}
+        write_project(terminal, files | module, tasks={"a": task}, publish=["out"])
+        terminal.check_output("run", "w.yaml")
+        results.append(read_result(terminal, "out"))
+    assert results == ["1\n", "22\n"]
+
+
 APPENDING_SCRIPTS = {
     "py": "import os; os.mkdir('plots')\n"
     "for path in [*snakemake.output[:2], *snakemake.log]: open(path, 'a').write('new')",

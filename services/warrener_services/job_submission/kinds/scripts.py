@@ -20,7 +20,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path
+from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, normalize_path
 from warrener.files.base import WaitReporter
 from warrener.files.manifest import Entry, PathPatterns
 from warrener.formats.json_utils import Json, dump_json
@@ -28,6 +28,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
 from warrener.workflows.param_values import restore_types
+from warrener.workflows.script_uses import list_import_roots
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.job_files import JobFiles
@@ -105,6 +106,7 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
     if _is_r(spec):
         return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
+    values["import_roots"] = list_import_roots(normalize_path(str(spec.script)))
     return {**code, "values.json": json.dumps(_tag_types(values)).encode()}
 
 

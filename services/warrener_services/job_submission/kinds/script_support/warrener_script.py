@@ -189,7 +189,8 @@ def run_script(namespace: dict[str, Any]) -> None:
     snakemake = Snakemake(values, directory)
     if is_first_process:
         del sys.argv[0]
-        sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != own_dir), own_dir]
+        roots = [os.path.normpath(os.path.join(directory, root)) for root in values["import_roots"]]
+        sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != own_dir), own_dir, *roots]
         for output in values["replaced"]:
             if os.path.islink(output) or os.path.isfile(output):
                 os.remove(output)
