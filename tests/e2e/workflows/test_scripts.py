@@ -168,6 +168,24 @@ def test_one_script_gets_the_source_files_and_columns_of_a_whole_table(terminal:
     assert read_result(terminal, "out") == "b.tab a.tab ['b', 'a'] ['+', '-'] ['x', 'x']\n"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "text"),
+    [
+        ("a.py", "import os; os.mkdir(snakemake.output[0]); open(snakemake.output.parts + '/a.txt', 'w').write('a')"),
+        ("a.py", "open(snakemake.output[0] + '/a.txt', 'w').write('a')"),
+        pytest.param("a.R", "cat('a', file = file.path(snakemake@output$parts, 'a.txt'))", marks=pytest.mark.r),
+    ],
+    ids=["creates-it", "expects-it", "r"],
+)
+def test_script_of_a_split_gets_the_directory_as_its_output(terminal: Terminal, script: str, text: str) -> None:
+    cut = {"for_each": ["x"], "outputs": {"parts": "big/{{ item }}/{part}.txt"}, "script": script}
+    join = {"inputs": "big/{{ item }}/{{ part }}.txt", "outputs": "all", "shell": "cat {{ inputs }} > all"}
+    write_project(terminal, {script: text}, tasks={"cut": cut, "join": join}, publish=["all"])
+    terminal.check_output("run", "w.yaml")
+    assert read_result(terminal, "all") == "a"
+
+
 FAILING_SCRIPTS = {
     "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('TABLE.CSV'.lower())\n",
     "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv(tolower('TABLE.CSV'))\n",

@@ -91,10 +91,12 @@ def _count_threads(spec: JobSpec) -> int:
 
 def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, bytes]:
     logs = spec.log_paths
+    splits = {path: _get_split_dir(path) for path in spec.optional if "*" in path}
+    outputs = [splits.get(path, path) for path in spec.outputs if path not in logs]
     values = {
         "script": spec.script,
         "input": _group_files([*map(get_input_path, spec.inputs)], spec.file_groups.get("inputs")),
-        "output": _group_files([path for path in spec.outputs if path not in logs], spec.file_groups.get("outputs")),
+        "output": _group_files(outputs, spec.file_groups.get("outputs")),
         "log": _group_files(logs, [(name, None) for name in spec.log] if isinstance(spec.log, dict) else None),
         **restore_types({"params": spec.params, "config": spec.config}, spec.value_types),
         "wildcards": {name: _format_wildcard(value) for name, value in spec.wildcards.items()},
@@ -107,7 +109,13 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
         return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
     values["import_roots"] = list_import_roots(normalize_path(str(spec.script)))
+    values["split_dirs"] = sorted({*splits.values()} - {"."})
     return {**code, "values.json": json.dumps(_tag_types(values)).encode()}
+
+
+def _get_split_dir(pattern: str) -> str:
+    """Return the directory above the first wildcard of a split. A checkpoint has that as its output."""
+    return pattern.partition("*")[0].rpartition("/")[0] or "."
 
 
 def _tag_types(value: Json) -> Json:

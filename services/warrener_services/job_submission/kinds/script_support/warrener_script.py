@@ -3,7 +3,7 @@
 The job's own Python runs this module. It must work with Python 3.7, and may import only the standard library.
 """
 
-# ruff: noqa: PTH100, PTH103, PTH107, PTH109, PTH113, PTH114, PTH118, PTH120, PTH123, PTH207 - pathlib is slow to import
+# ruff: noqa: PTH100, PTH103, PTH106, PTH107, PTH109, PTH113, PTH114, PTH118, PTH120, PTH123, PTH207 - pathlib is slow to import
 from __future__ import annotations
 
 import glob
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import find_spec
 from types import ModuleType
@@ -177,6 +178,27 @@ def _parse_tagged(found: dict[str, Any]) -> Any:
     return (dt.date if found["\0"] == "date" else dt.datetime).fromisoformat(found["value"])
 
 
+def _allow_creating(directories: Iterable[str]) -> None:
+    """Let this process create each of some empty directories once, although it exists.
+
+    Warrener creates the directory of a split and Snakemake does not, so one script relies on it and another calls
+    `os.mkdir`.
+    """
+    pending = {os.path.abspath(directory) for directory in directories}
+    pid = os.getpid()
+
+    def remove_before_mkdir(event: str, args: tuple[Any, ...]) -> None:
+        if event == "os.mkdir" and pending and os.getpid() == pid:
+            with suppress(KeyError, OSError):
+                path = os.path.abspath(os.fsdecode(args[0]))
+                pending.remove(path)
+                if path != os.getcwd():
+                    os.rmdir(path)
+
+    if pending and hasattr(sys, "addaudithook"):  # Python 3.7 lacks it.
+        sys.addaudithook(remove_before_mkdir)
+
+
 def run_script(namespace: dict[str, Any]) -> None:
     """Run the job's script in the namespace of the main module, as `python3 SCRIPT` would."""
     own_dir = os.path.dirname(os.path.abspath(__file__))
@@ -196,6 +218,7 @@ def run_script(namespace: dict[str, Any]) -> None:
                 os.remove(output)
         for log in snakemake.log:
             os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
+        _allow_creating(values["split_dirs"])
     _provide_modules(snakemake)
     path = os.path.join(directory, values["script"])
     loader = SourceFileLoader(namespace["__name__"], path)
