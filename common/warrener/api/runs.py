@@ -566,6 +566,16 @@ class DryRunTaskView(ResponseModel):
         "If that result turns out to be the same as before, this task is cached after all.",
     )
     output: Json = Field(default=None, description="The result of a Python workflow's call, if it is cached.")
+    assumed_tables: ResponseList[LongString] = Field(
+        default=[], description="The paths of those `assumed_tables` of the dry run that are written upstream of it."
+    )
+
+
+class AssumedTableView(ResponseModel):
+    """A table or list of a `for_each` that a task would write again, and that a dry run assumes to stay the same."""
+
+    path: LongString
+    task: LongString = Field(description="The task that writes it.")
 
 
 class EarlierFilesView(ResponseModel):
@@ -598,6 +608,9 @@ class DryRunView(ResponseModel):
     )
     publishing: PublishingForecastView | None = Field(
         default=None, description="It is null unless the run publishes to a directory that a job worker can see."
+    )
+    assumed_tables: ResponseList[AssumedTableView] = Field(
+        default=[], description="If one of these changes, other tasks and items may run than are predicted."
     )
 
     def count(self, action: DryRunAction) -> int:

@@ -18,7 +18,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from warrener.api.run_files import FileOriginView
-from warrener.api.runs import RunView
+from warrener.api.runs import DryRunView, RunView
 from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError, WarrenerError
 from warrener.files.delivery import find_publisher
@@ -180,15 +180,28 @@ def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> Non
         "target": run.target or LOCAL_TARGET,
         "logical_time": run.logical_time,
     }
-    tasks = {task.name: task for task in client.dry_run(current, workflow.params, **options).tasks}
+    _add_prediction(client.dry_run(current, workflow.params, **options), files[0].name, found)
+
+
+def _add_prediction(dry_run: DryRunView, workflow_file: str, found: FileExplanation) -> None:
+    """Add what a dry run says about the task that has made a file, and what that assumes."""
+    tasks = {task.name: task for task in dry_run.tasks}
     map_name, bracket, _ = found.task.partition("[")
-    if (task := tasks.get(found.task) or tasks.get(map_name)) is None:
-        if bracket and any(name.startswith(f"{map_name}[") for name in tasks):
+    task = tasks.get(found.task) or tasks.get(map_name)
+    other_item = next((one for one in dry_run.tasks if bracket and one.name.startswith(f"{map_name}[")), None)
+    assumed = related.assumed_tables if (related := task or other_item) else ()
+    found.unchecked += (
+        f"whether {table.task}, which may run again, writes the same {table.path} as in its last run; this assumes so"
+        for table in dry_run.assumed_tables
+        if table.path in assumed
+    )
+    if task is None:
+        if other_item is not None:
             found.changes.append(
                 f"a new run would not make it, because {found.task} is no longer an item of {map_name}"
             )
         else:
-            found.unchecked.append(f"edits to {files[0].name}, which no longer has the task {found.task}")
+            found.unchecked.append(f"edits to {workflow_file}, which no longer has the task {found.task}")
     elif task.action != "cached":
         while task.depends_on in tasks:
             task = tasks.pop(task.depends_on)

@@ -61,3 +61,26 @@ def test_large_copies_are_announced_once_before_the_run_starts(tmp_path: Path) -
     output = result.stdout + result.stderr
     assert output.count("`workdir: project`") == 1
     assert output.index(note) < output.index("Started run")
+
+
+@pytest.mark.parametrize("workdir", ["private", "project"])
+def test_dry_run_and_why_say_that_they_assume_a_written_table_to_stay(tmp_path: Path, workdir: str) -> None:
+    def write_tasks(comment: str, text: str) -> None:
+        common = {"workdir": workdir, "old_outputs": "replace"}
+        plan = {"outputs": "plan.csv", "shell": f"printf 'country\\nA\\nB\\n' > plan.csv # {comment}", **common}
+        solve = {"for_each": {"table": "plan.csv"}, "outputs": "{{ country }}.txt", **common}
+        solve |= {"shell": f"echo {text} > {{{{ outputs }}}}"}
+        (tmp_path / "w.yaml").write_text(f"workflow: w\ntasks: {json.dumps({'plan': plan, 'solve': solve})}\n")
+
+    terminal = Terminal.create(tmp_path)
+    with terminal.run_up():
+        write_tasks("old", "1")
+        terminal.check_output("run", "w.yaml")
+        write_tasks("new", "2")
+        predicted = terminal.check_output("run", "w.yaml", "--dry-run")
+        assert "solve[B]  will run: the command changed\n3 to run, 0 cached\n" in predicted
+        assert "This assumes that plan writes the same plan.csv as in its last run." in predicted
+        why = terminal.run("why", "A.txt").stdout
+        assert "a new run would run solve[A] (the command changed)" in why
+        assert "whether plan, which may run again, writes the same plan.csv" in why
+        assert "3 ran" in terminal.check_output("run", "w.yaml")

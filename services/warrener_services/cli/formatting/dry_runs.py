@@ -36,6 +36,9 @@ def print_dry_run(dry_run: DryRunView) -> None:
         print_line(f"{name:<{width}}  {_TASK_LABELS[task.action]}: {format_one_line(task.reason, 300)}")
     others = [f"{count:,} {label}" for action, label in _COUNT_LABELS.items() if (count := dry_run.count(action))]
     print_line(", ".join([f"{dry_run.count('run'):,} to run", f"{dry_run.count('cached'):,} cached", *others]))
+    for table in dry_run.assumed_tables:
+        subject = format_one_line(f"{table.task} writes the same {table.path}", 500)
+        print_line(f"This assumes that {subject} as in its last run. If that changes, other jobs may run.")
     for name, label in _RESULT_LABELS.items() if dry_run.publishing else ():
         if (files := getattr(dry_run.publishing, name)).count:
             caveat = ", unless they are made again" if name == "staying" and dry_run.count("unknown") else ""

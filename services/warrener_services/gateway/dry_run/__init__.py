@@ -9,6 +9,7 @@ As in a real run, a job whose last result has a trace that still holds is not re
 predictor.py       visits the tasks; `predict_run` is the entry point
 conditions.py      whether a task would start
 map_items.py       the items of a map
+assumed_tables.py  the tables that tasks would write again, which are assumed to stay the same
 rendering.py       a task's spec
 cache_lookups.py   whether a task would use a cached result
 recreation.py      the cached tasks that would run again for their temporary outputs

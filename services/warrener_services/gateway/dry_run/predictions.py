@@ -27,7 +27,10 @@ class Prediction:
         writes: The paths and patterns that it would write.
         is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
         reads: The paths and patterns that it would read, or nothing if they are not known.
-        layer: The manifest of the outputs in `entry`, if it has any.
+        layer: The manifest of the outputs in `entry`, if it has any. With `unchanged`, that of its last result.
+        task_id: Finds its last result. Only a cacheable task upstream of a table has it.
+        unchanged: The tables that it is assumed to write as in its last result; see `assumed_tables.py`.
+        assumed_tables: The `unchanged` tables of its upstream tasks.
         missing: Its temporary outputs, if a cache hit would come without them.
         producers: The tasks and items whose temporary outputs it may read.
     """
@@ -45,6 +48,14 @@ class Prediction:
     layer: Layer | None = None
     missing: Sequence[str] = ()
     producers: Sequence[Prediction] = ()
+    task_id: str = ""
+    unchanged: Sequence[str] = ()
+    assumed_tables: Sequence[str] = ()
+
+    @property
+    def changed_paths(self) -> Sequence[str]:
+        """The paths and patterns that it would write, other than the `unchanged` tables."""
+        return [path for path in self.writes if path not in self.unchanged] if self.unchanged else self.writes
 
 
 @dataclass(slots=True)

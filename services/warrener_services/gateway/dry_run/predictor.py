@@ -18,10 +18,12 @@ from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.unresolved_spec import build_item_spec
 from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.templates.filters import TemplateError
+from warrener_services.control_plane.cache.cache_keys import compute_task_id
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.runs.layers import DependencyGraph
 from warrener_services.control_plane.runs.required_results import describe_missing_result
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.dry_run.assumed_tables import AssumedTables
 from warrener_services.gateway.dry_run.cache_lookups import CachePredictor
 from warrener_services.gateway.dry_run.conditions import Startable, check_join, check_start, check_when, predict_switch
 from warrener_services.gateway.dry_run.context import DryRunContext, yield_to_requests
@@ -52,20 +54,29 @@ async def predict_run(
     """
     dry_run = DryRunContext(gateway, definition, plan, run, SiteFileClient(gateway, run.project, run.env_id))
     has_results = await gateway.read(lambda tx: tx.events.results.count(1, project=run.project, workflow=plan.name))
-    predictor = _RunPredictor(dry_run, has_results=bool(has_results))
-    await predictor.predict()
-    copied_bytes = await predictor.jobs.measure_copies()
+    predictor = _RunPredictor(dry_run, has_results=bool(has_results), assumes_tables=bool(has_results))
+    copied_bytes = await predictor.predict()
+    if any(one.action == "fail" and one.assumed_tables for one in predictor.listed):
+        # The old table may be the reason: it may lack a new column, or be gone.
+        predictor = _RunPredictor(dry_run, has_results=bool(has_results), assumes_tables=False)
+        copied_bytes = await predictor.predict()
     has_calls = any(task.policy.is_dynamic for task in plan.tasks)
     tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
-    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=copied_bytes, publishing=predictor.publishing)
+    return DryRunView(
+        workflow=plan.name,
+        tasks=tasks,
+        copied_bytes=copied_bytes,
+        publishing=predictor.publishing,
+        assumed_tables=[*predictor.tables.views.values()],
+    )
 
 
 class _RunPredictor:
     """Predicts the tasks of one run."""
 
-    def __init__(self, dry_run: DryRunContext, *, has_results: bool) -> None:
+    def __init__(self, dry_run: DryRunContext, *, has_results: bool, assumes_tables: bool) -> None:
         plan = dry_run.plan
         self._dry_run = dry_run
         self.listed: list[Prediction] = []
@@ -79,15 +90,20 @@ class _RunPredictor:
         self._upstream = UpstreamFiles(dry_run, self._graph, self._outcomes)
         self._items = ItemLister(dry_run, self._outcomes, self._upstream)
         self._cache = CachePredictor(dry_run, self._outcomes, self._upstream, has_results=has_results)
-        self.jobs = JobStartChecker(dry_run, self._upstream)
+        self.tables = AssumedTables(dry_run, self._graph, self._cache, plan.tasks if assumes_tables else ())
+        self._jobs = JobStartChecker(dry_run, self._upstream)
         self._touched: list[TouchedJob] = []
+        self._assumed_upstream: Sequence[str] = ()
+        """The assumed tables upstream of the task that is being predicted."""
 
-    async def predict(self) -> None:
+    async def predict(self) -> int:
+        """Predict all tasks, and return the bytes that their jobs would get copied."""
         dry_run = self._dry_run
         unfinished: dict[int, TaskPlan] = {}
         for task in (dry_run.plan.tasks[n] for n in self._graph.positions):
             if task.policy.is_finally or not unfinished.keys().isdisjoint(task.needs):
                 await self._finish(unfinished)
+            self._assumed_upstream = self.tables.list_upstream(task)
             if task.role is TaskRole.PUBLISH:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = TaskOutcome([Prediction(task.name, "run")])
                 if message := describe_missing_result(task.spec, self._outcomes.iter_writers):
@@ -105,6 +121,7 @@ class _RunPredictor:
                 self._outcomes[task.n] = await self._predict_task(task)
                 unfinished[task.n] = task
         await self._finish(unfinished)
+        return await self._jobs.measure_copies()
 
     async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
         """Complete the predictions for some tasks that do not depend on each other, and then clear `tasks`."""
@@ -115,12 +132,14 @@ class _RunPredictor:
             outcome = self._outcomes[task.n]
             for index, prediction in enumerate(outcome.predictions):
                 if prediction.entry is None and prediction.state in (None, TaskState.SUCCEEDED):
+                    await self.tables.assume(task, prediction)
                     self._upstream.add_writer(task.n, prediction)
                 prediction.producers = list_producers(self._outcomes, task, None if outcome.items is None else index)
                 predict_recreation(prediction)
         tasks.clear()
 
     def _add(self, prediction: Prediction) -> Prediction:
+        prediction.assumed_tables = self._assumed_upstream
         self.listed.append(prediction)
         return prediction
 
@@ -180,6 +199,8 @@ class _RunPredictor:
                 prediction = Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
             else:
                 prediction = await self._cache.start_lookup(task, name, spec, body, results=results, index=index)
+                if self.tables.may_write_table(task):
+                    prediction.task_id = compute_task_id(spec, self._dry_run.run)
         except (TaskFailedError, InvalidWorkflowError, TemplateError) as error:
             return self._add(predict_failure(name, error))
         prediction.writes = list_written_paths(
@@ -190,7 +211,7 @@ class _RunPredictor:
         if "touch" in spec:
             self._touched.append(TouchedJob(prediction, task.scheduling_key.task_queue, known, spec))
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
-        self.jobs.add(task, index, prediction, known)
+        self._jobs.add(task, index, prediction, known)
         return self._add(prediction)
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from warrener.messages.files import MAX_PLANNED_PATHS, Layer
+from warrener.model.task_states import TaskRole
 from warrener.workflows.planning.item_paths import OutputIndex
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.sources import may_create_any_file
@@ -43,7 +44,7 @@ class _WriterIndex:
     prefixes: list[str] = field(default_factory=list)
 
     def add(self, n: int, prediction: Prediction) -> None:
-        for pattern in prediction.writes:
+        for pattern in prediction.changed_paths:
             if (prefix := pattern.partition("*")[0]) not in self.by_prefix:
                 insort(self.prefixes, prefix)
             self.by_prefix.setdefault(prefix, []).append((pattern, n, prediction))
@@ -58,7 +59,7 @@ class _WriterIndex:
             ]
             for prefix in (*(own[:length] for length in range(len(own))), *longer):
                 for pattern, n, prediction in self.by_prefix.get(prefix, ()):
-                    if n in upstream and may_overlap(pattern, name):
+                    if n in upstream and name not in prediction.unchanged and may_overlap(pattern, name):
                         found[prediction] = None
         return [*found]
 
@@ -97,7 +98,7 @@ class UpstreamFiles:
         if reads is None:
             return uncached[0] if uncached else layers
         for position, item in enumerate(uncached):
-            outputs.add(position, item.writes)
+            outputs.add(position, item.changed_paths)
         writers += (uncached[position] for name in reads if uncached for position in outputs.find(name))
         return min(writers, key=is_uncertain) if writers else layers
 
@@ -139,7 +140,9 @@ class UpstreamFiles:
                 continue
             if is_whole or outcome.items is None:
                 upstream.whole.add(n)
-                layers += (one.layer._replace(is_direct=is_direct) for one in outcome.predictions if one.layer)
+                # For publishing, the files of a last result must not pass for files that will be made again.
+                given = (one for one in outcome.predictions if not (one.unchanged and task.role is TaskRole.PUBLISH))
+                layers += (one.layer._replace(is_direct=is_direct) for one in given if one.layer)
             else:
                 upstream.layers.append(self._dry_run.files.pack(layers))
                 upstream.followed.append((n, is_direct))
