@@ -261,7 +261,7 @@ class RunFiles:
                     for file in _list_files(sources)
                     if file.size_bytes <= MAX_SCRIPT_BYTES
                     or file.mode & 0o100  # A program of any size may be a script.
-                    or file.path.endswith((".py", ".sh", ".R", ".r"))
+                    or file.path.endswith((".py", ".sh", ".R", ".r", ".ipynb"))
                 ]
                 await self.fetch(candidates)
                 known = sources, await run_in_thread(list_scripts, candidates, self.local)

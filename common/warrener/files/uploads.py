@@ -332,4 +332,5 @@ def list_scripts(files: Iterable[Entry], store: DirectoryStore) -> list[Entry]:
             return os.pread(descriptor, 200, 0).lstrip().startswith(b"#!")
         return True
 
-    return [entry for entry in files if entry.path.endswith((".py", ".sh", ".R", ".r")) or may_be_script(entry)]
+    suffixes = (".py", ".sh", ".R", ".r", ".ipynb")
+    return [entry for entry in files if entry.path.endswith(suffixes) or may_be_script(entry)]

@@ -51,6 +51,7 @@ from warrener.files.manifest import (
     may_overlap,
 )
 from warrener.files.workspace import iter_project_files
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
@@ -601,7 +602,7 @@ class InputResolver:
             for script in self._add_any(word):
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
-                    self._code.update([script.path] if _is_code(script) else ())
+                    self._code.update([script.path] if _is_code(script) or script.path == self._spec.notebook else ())
                     more += () if word.use == "module" else self._list_script_words(script, seen)
             more = [word for word in dict.fromkeys(more) if word not in seen]
             seen.update(more)
@@ -785,6 +786,8 @@ class InputResolver:
         """Return the possible paths in a script, and the local modules that it imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
+        if script.kind == "file" and self._is_executed_notebook(script.path):
+            return self._list_used_words(ScriptRequest(script.path), job_words, is_uploaded=not script.source)
         key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
         if key not in self._reader.script_words:
             self._reader.script_words[key] = self._scan_script(script, base)
@@ -794,14 +797,17 @@ class InputResolver:
         used = self._list_used_words(ScriptRequest(script.path), job_words, is_uploaded=not script.source)
         return [*(words or ()), *used]
 
+    def _is_executed_notebook(self, path: str) -> bool:
+        """Return whether a file is the job's notebook, or one that it may `%run`. To other jobs, a notebook is data."""
+        return self._spec.notebook is not None and path.endswith(NOTEBOOK_SUFFIX)
+
     def _list_inline_words(self, name: str, job_words: Collection[CommandWord]) -> list[CommandWord]:
         """Return the result of `_list_script_words` for one of the job's own `files`."""
         text = self._spec.files[name]
         if name.endswith(".sh"):
             return list_script_words(text, self._spec.env)
-        return (
-            self._list_used_words(ScriptRequest(name, text), job_words) if name.endswith((".py", *R_SUFFIXES)) else []
-        )
+        is_script = name.endswith((".py", *R_SUFFIXES)) or self._is_executed_notebook(name)
+        return self._list_used_words(ScriptRequest(name, text), job_words) if is_script else []
 
     def _list_used_words(
         self, request: ScriptRequest, job_words: Collection[CommandWord], *, is_uploaded: bool | None = None

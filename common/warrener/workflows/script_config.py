@@ -13,6 +13,7 @@ from pathlib import Path
 
 from warrener.core.shell_and_paths import R_SUFFIXES
 from warrener.formats.json_utils import Json
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
 from warrener.fs.safe_io import open_regular_file
 from warrener.workflows.command_words import list_sourced_words
 from warrener.workflows.script_uses import ScriptRequest, ScriptScanner
@@ -61,4 +62,5 @@ def _iter_code(script: str, directory: Path) -> Iterator[str]:
 
 def _read(path: Path) -> str:
     with open_regular_file(str(path.resolve())) as file:
-        return file.read().decode(errors="replace")
+        content = file.read()
+    return (to_python_source(content) if path.name.endswith(NOTEBOOK_SUFFIX) else content).decode(errors="replace")

@@ -1,4 +1,4 @@
-"""Finds the local modules that a Python script imports, and the files that a Python or R script names.
+"""Finds the local modules that a Python script or notebook imports, and the files that it or an R script names.
 
 The search prefers finding too much, which at worst makes a job run again. If a script computes an entry of `sys.path`
 in a way that its text does not reveal, a module is looked for in every directory of the workflow. If it computes the
@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.shell_and_paths import R_SUFFIXES
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
 from warrener.fs.python_imports import list_with_parents
 from warrener.fs.python_paths import UNKNOWN, PythonPaths, find_python_paths
 from warrener.fs.python_projects import is_local_path
@@ -93,6 +94,8 @@ class ScriptScanner:
         source = self._read(script) if request.code is None else request.code.encode(errors="replace")
         if script.endswith(R_SUFFIXES):
             return ScriptUses(paths=_list_paths({script: _list_r_texts(source.decode(errors="replace"))}))
+        if script.endswith(NOTEBOOK_SUFFIX):
+            source = to_python_source(source)
         found = {script: find_python_paths(source, script, "")}
         own = [posixpath.dirname(script) or ".", "."]
         if request.code is None and os.path.islink(full_path := self._join(script)):  # noqa: PTH114

@@ -134,7 +134,7 @@ def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView)
     spec = inputs.spec
     steps = {".command-before.sh": spec.get("before"), ".command.sh": spec, ".command-after.sh": spec.get("after")}
     scripts = {name: _format_script(step["argv"]) for name, step in steps.items() if step}
-    if spec.get("script", "").endswith(".py"):
+    if spec.get("script", "").endswith((".py", ".ipynb")):
         scripts[".command.sh"] = f'python3 "${LAUNCHER_VARIABLE}" {format_command(spec["argv"][1:])}\n'
     changes = {"argv": build_script_command(_SHELL_SCRIPT), "files": spec.get("files", {}) | scripts}
     # Through a link, or in the project, an edit would reach the store or the user's own files.

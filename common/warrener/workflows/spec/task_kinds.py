@@ -150,10 +150,10 @@ CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]
 
 
 def _validate_script(value: str, info: ValidationInfo) -> str:
-    if not is_unrendered(info, value) and not value.endswith((".py", *R_SUFFIXES)):
+    if not is_unrendered(info, value) and not value.endswith((".py", ".ipynb", *R_SUFFIXES)):
         raise ValueError(
-            f"expected the path of a Python or R script, which ends with .py or .R, got {describe_value(value)}; "
-            "to run any other command, write shell"
+            "expected the path of a Python or R script or of a notebook, which ends with .py, .R or .ipynb, "
+            f"got {describe_value(value)}; to run any other command, write shell"
         )
     return validate_relative_path(value, info)
 
@@ -521,7 +521,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """
 
     script: Annotated[str, AfterValidator(_validate_script)] | None = None
-    """A Python or R script, instead of a command. It finds its files and values in the object `snakemake`."""
+    """A Python or R script or a notebook, instead of a command. The object `snakemake` has its files and values."""
     params: _ScriptParams = Field(default=[])
     """The values of `snakemake.params` for `script`, by name or as a list."""
     log: _Log = Field(default=[])
@@ -653,6 +653,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         if self.program is None and self.args:
             raise ValueError("args requires program; otherwise put the arguments in argv")
         return self
+
+    @property
+    def notebook(self) -> str | None:
+        """The normalized path of `script`, if that is a Jupyter notebook."""
+        return normalize_path(self.script) if self.script and self.script.endswith(".ipynb") else None
 
     @property
     def log_paths(self) -> list[str]:

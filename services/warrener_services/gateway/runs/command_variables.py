@@ -22,6 +22,7 @@ from warrener.core.caches import TextCache
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.files.manifest import FUNCTIONS_DIR
 from warrener.formats.json_utils import Json, dump_json
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
 from warrener.targets.host_checks import INHERITED_ENV_VARS, get_base_env
 from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.gateway.context import GatewayContext
@@ -94,6 +95,8 @@ def _read_scripts(definition: Mapping[str, Json]) -> Iterator[str]:
         with suppress(OSError, ValueError):
             if path.is_file() and (path.suffix.lower() in _SCRIPT_SUFFIXES or _has_shebang(path)):
                 yield path.read_text(errors="replace")
+            elif path.is_file() and path.suffix == NOTEBOOK_SUFFIX:
+                yield to_python_source(path.read_bytes()).decode()
 
 
 def _has_shebang(path: Path) -> bool:

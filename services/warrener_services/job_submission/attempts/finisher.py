@@ -13,6 +13,7 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.formats.json_utils import Json
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.runtime.crash_points import crash_point
@@ -188,7 +189,8 @@ class JobFinisher:
         assignment = launched.attempt.assignment
         spec = launched.attempt.spec
         await self._checkpoints.save(assignment)
-        logs = spec.log_paths or ([] if errors else list_stderr_targets(spec.argv, spec.env))
+        logs = [path for path in spec.log_paths if not path.endswith(NOTEBOOK_SUFFIX)]  # The end of one says nothing.
+        logs = logs or ([] if errors else list_stderr_targets(spec.argv, spec.env))
         failed = await self._files.keep_failed(assignment, logs)
         await self._files.share_exception(assignment, error, failed)
         tails = {name: launched.redactor.redact_text(text) for name, text in failed.tails.items()}

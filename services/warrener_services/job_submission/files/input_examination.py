@@ -79,6 +79,7 @@ from warrener_services.job_submission.inputs.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
+from warrener_services.job_submission.inputs.notebook_code import identify_notebook
 from warrener_services.job_submission.inputs.package_history import PackageHistory
 from warrener_services.job_submission.project.old_outputs import (
     check_named_inputs,
@@ -160,6 +161,7 @@ class _Batch:
         self.env = env
         self.manifests: dict[str, Manifest] = {}
         self.web_versions: dict[str, str] = {}
+        self.notebook_digests: dict[str, str] = {}
         self.writes: dict[str, Writes] = {}
         """The journals that have been read, by the first run of their chains."""
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
@@ -684,6 +686,8 @@ class InputExaminer:
         entries = [*inputs.entries, *found]
         parts = software | ({_IMAGE_PART: self._files.default_image} if self._uses_default_image(spec) else {})
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in drop_volatile(entries)}
+        if spec.notebook is not None:
+            parts |= await run_in_thread(identify_notebook, spec, entries, batch.files.local, batch.notebook_digests)
         parts |= await self._files.url_inputs.list_versions(
             spec, batch.files.local, report_wait, batch.dispatch, batch.web_versions
         )

@@ -68,6 +68,9 @@ class ChangeFinder:
             if is_by_job or self._is_by_chain(now.get(name) or before[name]):
                 new.pop(name, None)
                 new |= {name: old[name]} if name in old else {}
+        if (notebook := self._spec.notebook) and notebook in new and notebook in now:  # Only its code may count.
+            old |= {notebook: parts[notebook]} if old.get(notebook) == now[notebook].identity else {}
+            new[notebook] = parts[notebook]
         return others | old, others | new
 
     def find_edited_read(self, entries: Iterable[Entry], reader: SourceReader) -> str:
@@ -95,7 +98,8 @@ class ChangeFinder:
 
     def _may_write(self, entry: Entry) -> bool:
         is_in_place = self._is_in_project or entry.path[0] == "/"
-        return is_in_place and not is_script(entry) and entry.path not in self._declared
+        is_code = is_script(entry) or entry.path == self._spec.notebook
+        return is_in_place and not is_code and entry.path not in self._declared
 
     def _is_by_chain(self, entry: Entry) -> bool:
         path = os.path.realpath(Path(self._spec.directory or "/", entry.path))

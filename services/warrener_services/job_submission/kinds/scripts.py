@@ -1,4 +1,4 @@
-"""Gives the Python or R script of a job its `snakemake` object.
+"""Gives the Python or R script, or the notebook, of a job its `snakemake` object.
 
 A job with `script` is an ordinary command, such as `python3 plot.py`. Its spec also has the values for the object.
 The paths are not repeated there, because a job may have thousands: `file_groups` only divides them among their names.
@@ -10,6 +10,7 @@ every target and container in the way that inputs do, at any size, and nothing i
 # ruff: noqa: ARG002 - a script needs few of the arguments
 from __future__ import annotations
 
+import hashlib
 import json
 import math
 import re
@@ -17,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, date, datetime
 from functools import cache
 from importlib.resources import files
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, normalize_path
@@ -39,6 +40,8 @@ LAUNCHER_VARIABLE: Final = "WARRENER_SCRIPT_LAUNCHER"
 """The variable of a job with the path of the program that runs its Python script."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 _R_ESCAPED_PATTERN: Final = re.compile(r'["\\\x00-\x1f\x7f]')
+_UNSAFE_NAME_PATTERN: Final = re.compile(r"[^\w.\[\]-]", re.ASCII)
+_MAX_NAME_CHARS: Final = 200
 _MAX_R_INTEGER: Final = 2**31 - 1
 
 
@@ -67,7 +70,7 @@ class ScriptJobs(CommandJobs):
         store = self._files.open(dispatch, report_wait).local
 
         def store_files() -> list[Entry]:
-            contents = _build_support_files(spec, dispatch.timeout_s)
+            contents = _build_support_files(spec, dispatch.task_name, dispatch.timeout_s)
             return [Entry(name, "file", 0o444, 0, len(data), store.add_bytes(data)) for name, data in contents.items()]
 
         with translate_os_errors("cannot stage the script's snakemake object"):
@@ -89,7 +92,7 @@ def _count_threads(spec: JobSpec) -> int:
     return math.ceil(spec.resources.cpus or 1)
 
 
-def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, bytes]:
+def _build_support_files(spec: JobSpec, task_name: str, timeout_s: float | None) -> dict[str, bytes]:
     logs = spec.log_paths
     splits = {path: _get_split_dir(path) for path in spec.optional if "*" in path}
     outputs = [splits.get(path, path) for path in spec.outputs if path not in logs]
@@ -110,7 +113,25 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
     values["import_roots"] = list_import_roots(normalize_path(str(spec.script)))
     values["split_dirs"] = sorted({*splits.values()} - {"."})
+    if spec.notebook is not None:
+        code["warrener_notebook.py"] = _read_code("warrener_notebook.py")
+        values["executed_notebook"] = _locate_executed_notebook(spec, task_name)
     return {**code, "values.json": json.dumps(_tag_types(values)).encode()}
+
+
+def _locate_executed_notebook(spec: JobSpec, task_name: str) -> str:
+    """Return the path at which a job saves its notebook with the outputs, from the job's directory.
+
+    A private directory keeps it as a file that is not an output. In the project, each job needs a place of its own.
+    """
+    if isinstance(spec.log, dict) and "notebook" in spec.log:
+        return str(spec.log["notebook"])
+    name = f"{PurePosixPath(str(spec.notebook)).stem}.executed.ipynb"
+    if not spec.prefers_project_dir:
+        return name
+    job = _UNSAFE_NAME_PATTERN.sub("_", task_name)[:_MAX_NAME_CHARS]
+    suffix = "" if job == task_name else f"-{hashlib.sha256(task_name.encode(errors='replace')).hexdigest()[:8]}"
+    return f".warrener/notebooks/{job}{suffix}/{name}"
 
 
 def _get_split_dir(pattern: str) -> str:

@@ -24,6 +24,7 @@ from typing import Any
 _DIRECTORY_VARIABLE = "WARRENER_SCRIPT_DIRECTORY"
 """Has the job's directory, for the processes that the script spawns after it has changed to another one."""
 _MAIN_MODULE = "warrener_main"
+_OWN_DIR = os.path.dirname(os.path.abspath(__file__))
 
 
 class NamedList(list):  # type: ignore[type-arg]
@@ -199,27 +200,50 @@ def _allow_creating(directories: Iterable[str]) -> None:
         sys.addaudithook(remove_before_mkdir)
 
 
+def _load_values() -> dict[str, Any]:
+    with open(os.path.join(_OWN_DIR, "values.json"), encoding="utf-8") as values_file:
+        values: dict[str, Any] = json.load(values_file, object_hook=_parse_tagged)
+    return values
+
+
+def _prepare_files(values: dict[str, Any]) -> None:
+    """Remove the job's old logs, and create the directories for the new ones."""
+    for output in values["replaced"]:
+        if os.path.islink(output) or os.path.isfile(output):
+            os.remove(output)
+    for log in _build_files(values["log"]):
+        os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
+
+
+def _prepare_process(values: dict[str, Any], *, is_first_process: bool) -> Snakemake:
+    """Prepare the process in which the user's code runs, and return its object."""
+    directory = os.environ[_DIRECTORY_VARIABLE]
+    snakemake = Snakemake(values, directory)
+    if is_first_process:  # The processes that it spawns inherit the search path.
+        roots = [os.path.normpath(os.path.join(directory, root)) for root in values["import_roots"]]
+        sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != _OWN_DIR), _OWN_DIR, *roots]
+        _allow_creating(values["split_dirs"])
+    _provide_modules(snakemake)
+    return snakemake
+
+
+def prepare_kernel() -> Snakemake:
+    """Prepare the kernel that executes the job's notebook, and return its object."""
+    return _prepare_process(_load_values(), is_first_process=True)
+
+
 def run_script(namespace: dict[str, Any]) -> None:
-    """Run the job's script in the namespace of the main module, as `python3 SCRIPT` would."""
-    own_dir = os.path.dirname(os.path.abspath(__file__))
-    with open(os.path.join(own_dir, "values.json"), encoding="utf-8") as values_file:
-        values = json.load(values_file, object_hook=_parse_tagged)
+    """Run the job's script in the namespace of the main module, as `python3 SCRIPT` would, or execute its notebook."""
+    values = _load_values()
     is_first_process = namespace["__name__"] == "__main__"
     if is_first_process:
         os.environ[_DIRECTORY_VARIABLE] = os.getcwd()
-    directory = os.environ[_DIRECTORY_VARIABLE]
-    snakemake = Snakemake(values, directory)
-    if is_first_process:
         del sys.argv[0]
-        roots = [os.path.normpath(os.path.join(directory, root)) for root in values["import_roots"]]
-        sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != own_dir), own_dir, *roots]
-        for output in values["replaced"]:
-            if os.path.islink(output) or os.path.isfile(output):
-                os.remove(output)
-        for log in snakemake.log:
-            os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
-        _allow_creating(values["split_dirs"])
-    _provide_modules(snakemake)
+        _prepare_files(values)
+    if "executed_notebook" in values:
+        sys.exit(__import__("warrener_notebook").run_notebook(values["script"], values["executed_notebook"]))
+    snakemake = _prepare_process(values, is_first_process=is_first_process)
+    directory = os.environ[_DIRECTORY_VARIABLE]
     path = os.path.join(directory, values["script"])
     loader = SourceFileLoader(namespace["__name__"], path)
     spec = ModuleSpec(_MAIN_MODULE, loader)

@@ -1,0 +1,65 @@
+"""Reads the code of a Jupyter notebook, without its outputs, its text cells and its metadata.
+
+This module also runs on the hosts of jobs, where it can import only the standard library.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from typing import NamedTuple
+
+from warrener.fs.python_imports import parse_source
+
+NOTEBOOK_SUFFIX = ".ipynb"
+_SKIPPED_TAGS = frozenset({"skip-execution", "snakemake-job-properties"})
+"""The tags of the cells that a job does not execute; see `warrener_notebook.py`."""
+_TIMING_PATTERN = re.compile(r"^([ \t]*)%time[ \t]+", re.MULTILINE)
+_MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w, ]+=[ \t]*)?[%!](?=[%!./\w]| +[./a-z])(.*)", re.MULTILINE)
+_FOREIGN_CELL_PATTERN = re.compile(r"\s*%%(?!time|capture|prun)")
+_WORD_PATTERN = re.compile(r"""[^\s"'(),;<>|=]+""")
+
+
+class _Cell(NamedTuple):
+    source: str
+    may_fail: bool
+
+
+def hash_notebook_code(content: bytes) -> str:
+    """Return a digest of what a job executes of a notebook, or of all its content if it is not a valid one."""
+    cells = _list_code_cells(content)
+    return hashlib.sha256(content if cells is None else json.dumps(cells).encode()).hexdigest()
+
+
+def to_python_source(content: bytes) -> bytes:
+    """Return the code of a notebook as one module, in which to search for imports and paths. It is not meant to run.
+
+    IPython's own commands, such as `%run setup.py` and `!wc data.csv`, become tuples of their words.
+    """
+    return "\n".join(_to_python(cell.source) for cell in _list_code_cells(content) or ()).encode(errors="replace")
+
+
+def _list_code_cells(content: bytes) -> list[_Cell] | None:
+    try:
+        found = []
+        for cell in json.loads(content)["cells"]:
+            tags = cell.get("metadata", {}).get("tags", ())
+            source = "".join(cell["source"])
+            if cell["cell_type"] == "code" and source.strip() and _SKIPPED_TAGS.isdisjoint(tags):
+                found.append(_Cell(source, "raises-exception" in tags))
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):  # The job reports this.
+        return None
+    return found
+
+
+def _to_python(source: str) -> str:
+    if parse_source(source.encode(errors="replace")).body:
+        return source
+    if _FOREIGN_CELL_PATTERN.match(source):
+        return _format_words(source)
+    return _MAGIC_PATTERN.sub(lambda found: found[1] + _format_words(found[2]), _TIMING_PATTERN.sub(r"\1", source))
+
+
+def _format_words(command: str) -> str:
+    return repr(tuple(_WORD_PATTERN.findall(command)))

@@ -1,0 +1,46 @@
+"""Only what a job executes of a notebook is hashed and searched."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.notebooks import code_cell, format_notebook
+from warrener.fs.notebooks import hash_notebook_code, to_python_source
+from warrener.fs.python_paths import find_python_paths
+
+TEXT_CELL = {"cell_type": "markdown", "metadata": {}, "source": "import text"}
+OUTPUT = {"output_type": "stream", "name": "stdout", "text": "import output"}
+
+
+def hash_cells(*cells: object) -> str:
+    return hash_notebook_code(format_notebook(*cells).encode())
+
+
+def test_outputs_text_and_cells_that_do_not_run_leave_the_digest_alone() -> None:
+    executed = code_cell("") | {"source": ["a\n", "b"], "outputs": [OUTPUT], "execution_count": 3}
+    skipped = [code_cell("c", "skip-execution"), code_cell("d", "snakemake-job-properties"), code_cell(" ")]
+    assert hash_cells(TEXT_CELL, executed, *skipped) == hash_cells("a\nb")
+
+
+@pytest.mark.parametrize("cells", [["a", "c"], ["b", "a"], ["a\nb"], ["a", code_cell("b", "raises-exception")]])
+def test_code_changes_the_digest(cells: list[object]) -> None:
+    assert hash_cells(*cells) != hash_cells("a", "b")
+
+
+@pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b"{}", b'{"cells": [1]}', b'{"cells": [{"source": 1}]}'])
+def test_invalid_notebook_has_no_code_and_counts_as_a_whole(content: bytes) -> None:
+    assert to_python_source(content) == b""
+    assert hash_notebook_code(content) != hash_notebook_code(content + b" ")
+
+
+def test_imports_and_paths_are_found_among_the_commands_of_ipython() -> None:
+    notebook = format_notebook(
+        TEXT_CELL,
+        code_cell("%matplotlib inline\nimport one\nBASE = 'data'") | {"outputs": [OUTPUT]},
+        "%%time\nimport two\nif BASE:\n    lines = !cat a.txt\n%time open(Path(BASE, 'b.csv'))",
+        "%%bash\nwc -l <c.txt",
+        "%run setup.py",
+    )
+    found = find_python_paths(to_python_source(notebook.encode()), "a.ipynb", "")
+    assert found.imports == {"one", "two"}
+    assert {text for text in found.texts if "." in text} == {"a.txt", "b.csv", "data/b.csv", "c.txt", "setup.py"}
