@@ -249,7 +249,7 @@ def test_only_scripts_that_mention_the_configuration_run_again_when_it_changes(t
     terminal.check_output("run", "w.yaml")
     plan = terminal.check_output("run", "w.yaml", "-n", "-p", "n=2")
     assert "1 to run, 1 cached" in plan
-    assert "the script's config changed" in plan
+    assert "the script's config changed (n)" in plan
     terminal.check_output("run", "w.yaml", "-p", "n=2")
     assert [read_result(terminal, f"{name}.txt") for name in values] == ["2", "ignores"]
     (terminal.directory / f"ignores/helpers.{suffix}").write_text(helper.format("threads"))

@@ -24,6 +24,7 @@ from warrener.workflows.planning.unresolved_spec import TaskResults, build_conte
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
+from warrener_services.control_plane.cache.value_parts import VALUE_PREFIX, describe_changed_keys, list_value_parts
 from warrener_services.control_plane.db.rows.runs import RunRow
 
 _NO_CALLERS: list[Json] = []
@@ -210,6 +211,9 @@ def compute_work_key(
     digest = _compute_digest([run.project, scope, scopes[scope], parts, no_inputs])
     if isinstance(details := _get_code_argument(body).get("parts"), dict):
         parts |= {_CODE_PREFIX + name: str(value) for name, value in details.items()}
+    for field in ("config", "params"):
+        if _PART_BY_FIELD[field] in parts:
+            parts |= list_value_parts(_PART_BY_FIELD[field], body.get(field))
     return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
 
 
@@ -357,7 +361,7 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
         key=lambda name: (not name.startswith(_FILE_PREFIX), name),
     )
     details = _select_code_changes(changed, before, after)
-    changed = [name for name in changed if not name.startswith(_CODE_PREFIX)]
+    changed = [name for name in changed if not name.startswith((_CODE_PREFIX, VALUE_PREFIX))]
     changed = [one for name in changed for one in (details if name == "code" and details else [name])]
     software = (f"{_FILE_PREFIX}the program ", _PACKAGES_PREFIX)
     if "command" in changed:  # That explains why it names other programs.
@@ -397,4 +401,5 @@ def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str
         return f"{name.removeprefix(_UPSTREAM_PREFIX)} {change}"
     if name == "logical time" and "code" in after:
         return "the logical time changed (to ignore it, give `cache` a `key`)"
-    return f"the {name} changed"
+    keys = describe_changed_keys(name, before, after)
+    return f"the {name} changed" + (f" ({keys})" if keys else "")
