@@ -49,6 +49,7 @@ from warrener.model.run_states import RunState
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.sdk.encoding import to_readable
+from warrener_services.cli.formatting.result_lists import select_main_results
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -309,7 +310,8 @@ def print_summary(
         print_line(f"… and {len(summary.warnings) - _MAX_LISTED:,} more warnings; see `warrener tasks list {run.id}`")
     if summary.published:
         label = f"Results on {summary.results_host}" if summary.results_host else "Results"
-        print_line(f"{label}: {_format_paths(summary.published, len(summary.published))}")
+        main_results = select_main_results(summary.published, _MAX_LISTED)
+        print_line(f"{label}: {_format_paths(main_results, len(summary.published))}")
     if summary.leftovers:
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
     _print_run_directory(run, directory.model_copy(update={"path": shown_path}))
