@@ -186,6 +186,19 @@ def test_script_of_a_split_gets_the_directory_as_its_output(terminal: Terminal, 
     assert read_result(terminal, "all") == "a"
 
 
+@pytest.mark.slow
+def test_empty_cell_is_empty_text_unless_the_template_makes_it_none(terminal: Terminal) -> None:
+    files = {"a.py": "print([*snakemake.params], file=open('a', 'w'))", "s.csv": "sample,strand\na,\n"}
+    task = {
+        "for_each": {"table": "s.csv"},
+        "params": ["{{ strand }}", "{{ strand or none }}"],
+        "outputs": ["{{ sample }}"],
+    }
+    write_project(terminal, files, tasks={"a": task | {"script": "a.py"}}, publish=["a"])
+    terminal.check_output("run", "w.yaml")
+    assert read_result(terminal, "a") == "['', None]\n"
+
+
 FAILING_SCRIPTS = {
     "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('TABLE.CSV'.lower())\n",
     "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv(tolower('TABLE.CSV'))\n",
