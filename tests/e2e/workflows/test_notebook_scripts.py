@@ -10,7 +10,7 @@ import venv
 from dataclasses import replace
 from pathlib import Path
 
-import nbformat
+import psutil
 import pytest
 
 from tests.support.notebooks import code_cell, format_notebook
@@ -45,6 +45,8 @@ def write_project(terminal: Terminal, files: dict[str, str], task: dict[str, obj
 
 
 def list_outputs(path: Path) -> list[list[str]]:
+    import nbformat
+
     notebook = nbformat.read(path, as_version=4)
     nbformat.validate(notebook)
     return [[output.get("text") or output.ename for output in cell.outputs] for cell in notebook.cells]
@@ -113,6 +115,15 @@ def test_failure_names_the_cell_and_keeps_the_copy(terminal: Terminal, shared_se
 def test_notebook_that_cannot_be_executed_says_why(terminal: Terminal, notebook: str, message: str) -> None:
     write_project(terminal, {"a.ipynb": notebook}, {"script": "a.ipynb"})
     assert message in run_failing(terminal)
+
+
+def test_timeout_keeps_the_copy_and_ends_the_kernel(terminal: Terminal) -> None:
+    notebook = format_notebook("import os, time; print(os.getpid())", "time.sleep(600)")
+    task = {"script": "a.ipynb", "workdir": "project", "timeout": "15s", "log": {"notebook": "copy.ipynb"}}
+    write_project(terminal, {"a.ipynb": notebook}, task)
+    run_failing(terminal)
+    [[pid], []] = list_outputs(terminal.directory / "copy.ipynb")
+    assert not psutil.pid_exists(int(pid))
 
 
 def test_missing_packages_are_named(terminal: Terminal, tmp_path_factory: pytest.TempPathFactory) -> None:

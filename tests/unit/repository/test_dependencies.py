@@ -26,7 +26,9 @@ def test_every_imported_package_is_declared() -> None:
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     declared = {get_name(requirement) for group in groups for requirement in group}
     graph = grimp.build_graph(*OWN_PACKAGES, include_external_packages=True, cache_dir=None)
-    imported = {module.partition(".")[0] for module in graph.modules}
+    # The environment of a job provides what executes its notebook.
+    graph.remove_module("warrener_services.job_submission.kinds.script_support.warrener_notebook")
+    imported = {module.partition(".")[0] for module in graph.modules if graph.find_modules_that_directly_import(module)}
     third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - {"annotationlib"}  # From Python 3.14.
     providers = packages_distributions()
     undeclared = {name for name in third_party if declared.isdisjoint(map(get_name, providers.get(name, [name])))}

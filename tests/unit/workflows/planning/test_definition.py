@@ -260,7 +260,7 @@ def test_all_problems_are_reported_together():
         ({"stage": [{"from": "irods://a/x", "to": "x"}]}, "not irods:; install a transfer plug-in for this scheme"),
         ({"stage": [{"from": "s3://key:secret@bucket/x", "to": "x"}]}, "write s3://BUCKET/KEY, without credentials"),
         ({"shell": "true", "inputs": ["s3://bucket/a/../x"]}, "an S3 key must not contain //, or . or .."),
-        ({"script": "echo hello"}, "which ends with .py or .R, got"),
+        ({"script": "echo hello"}, "which ends with .py, .R or .ipynb, got"),
         ({"script": "../a.py"}, "must be a relative path inside the run directory"),
         ({"script": "a.py", "shell": "true"}, "has both script and a command"),
         ({"script": "a.py", "outputs": ["a"], "log": "a"}, "tasks.t.log: a is also in outputs"),

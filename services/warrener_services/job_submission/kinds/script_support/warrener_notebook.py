@@ -53,7 +53,7 @@ def _read_notebook(path: str) -> Any:
     import nbformat
 
     try:
-        notebook = nbformat.read(path, as_version=4)  # type: ignore[no-untyped-call]
+        notebook = nbformat.read(path, as_version=4)
     except (ValueError, AttributeError, TypeError, nbformat.ValidationError) as error:
         message = f"{path} is not a valid notebook ({str(error)[:200]}); open it in Jupyter, and save it again"
         raise _NotebookError(message) from None
