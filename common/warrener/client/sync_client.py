@@ -309,6 +309,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     # Uploads
     prepare = blocking(_CombinedClientApi.prepare)
     upload_workflow = blocking(_CombinedClientApi.upload_workflow)
+    _synchronize = blocking(_CombinedClientApi._synchronize)  # noqa: SLF001
     seal_state_key = blocking(_CombinedClientApi.seal_state_key)
     upload = blocking(_CombinedClientApi.upload)
     find_missing_uploads = blocking(_CombinedClientApi.find_missing_uploads)

@@ -132,10 +132,13 @@ def check_inputs(
 ) -> list[ValidationProblem]:
     """Return the result of `find_missing_inputs` for the server that the settings name."""
     if problems := find_missing_inputs(definition, params, uploaded, is_remote=is_remote):
+        from warrener.client.in_place.definitions import is_checked_on_host
         from warrener.client.local_server import is_gateway_configured
         from warrener.config.config_file import load_configuration
 
         with suppress(InvalidSettingsError):
+            if is_checked_on_host(definition):
+                return []
             if is_gateway_configured(load_configuration(Path(definition.directory or "."))):
                 return find_missing_inputs(definition, params, uploaded, is_remote=is_remote, has_gateway=True)
     return problems

@@ -42,6 +42,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.formats.json_utils import Json
 from warrener.fs.locks import close_on_fork, hold_lock, lock_shared, try_lock
+from warrener.local.in_place_runs import send_changes
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL
@@ -171,7 +172,7 @@ class RunStarter:
             target_description: What messages call that target, instead of its name.
             host: The SSH host of the server, for messages.
             supply_env: Gives a run this command's variables, if the server has lost its own.
-            choose: The choices for `Client.rerun`, if an interrupted run is resumed.
+            choose: The choices for `Client.rerun`, if an interrupted run is resumed, and for `upload_workflow`.
         """
         self._choose = choose
         self._supply_env = supply_env
@@ -399,6 +400,8 @@ class RunStarter:
         """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""
         client = self._client
         workflow = self._workflow
+        # The server itself notices what this changes for a run in place.
+        send_changes(client, run, self._choose, self._follower.notify, workflow.project or workflow.directory)
         code = (
             {} if client.is_embedded else client.get_workflow(run.workflow, project=run.project, source_run=run.id).code
         )
@@ -482,7 +485,11 @@ class RunStarter:
         workflow = self._workflow
         project = options.get("project")
         definition = self._client.upload_workflow(
-            workflow, project=project, target=options.get("target"), on_progress=self._follower.notify
+            workflow,
+            project=project,
+            target=options.get("target"),
+            on_progress=self._follower.notify,
+            choose=self._choose,
         )
         if self._follower.is_observed and workflow.function is None:
             self._announce_copies(definition, force=force)

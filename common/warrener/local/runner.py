@@ -26,6 +26,7 @@ from warrener.config.settings import Settings
 from warrener.config.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, StateDirectoryLostError, find_project_state
 from warrener.core.errors import InvalidWorkflowError
 from warrener.local.embedded import Connection, connect
+from warrener.local.in_place_runs import receive_results
 from warrener.local.published_files import download_results
 from warrener.local.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.local.run_progress.follower import RunFollower
@@ -158,6 +159,10 @@ def run_to_end(
                     starter.stop(partial(_notify_if_possible, follower))
                 raise
             starter.finish(run)
+        receive = partial(receive_results, connection.client, summary, follower.notify, options.get("choose", ()))
+        summary = follower.retry(
+            partial(receive, workflow.project or workflow.directory, definition=workflow.definition)
+        )
         if workflow.function and (overrides := workflow.definition.definition.get(OVERRIDES_FIELD)):
             calls = follower.retry(partial(list_all_tasks, connection.client, run.id))
             warn_of_unused(
@@ -197,7 +202,7 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
     with connect(workflow.project or workflow.directory, **connect_options, read_only=True) as connection:
         _reject_other_targets(workflow, connection)
         definition = connection.client.upload_workflow(
-            workflow, project=options.get("project"), target=connection.target
+            workflow, project=options.get("project"), target=connection.target, choose=options.pop("choose", ())
         )
         options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)

@@ -47,6 +47,10 @@ class RerunChoice(StrEnum):
     """Take the values from the edited file."""
     WITHOUT_VARIABLES = "without-variables"
     """Go on without the variables that are no longer known."""
+    LOCAL_FILES = "local-files"
+    """With `--on`, keep this machine's version of the files that have changed on both sides. Only a client uses it."""
+    REMOTE_FILES = "remote-files"
+    """Keep the host's version of those files."""
 
 
 class RerunMode(StrEnum):

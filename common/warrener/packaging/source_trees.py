@@ -155,15 +155,24 @@ def is_ignored(directory: Path, name: str) -> bool:
     return False
 
 
-def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: bool = True) -> Iterator[str]:
+def list_tree_files(
+    directory: Path,
+    *,
+    skip: Collection[Path] = (),
+    strict: bool = True,
+    exclude: Collection[str] = (),
+    markers: Collection[str] = (),
+) -> Iterator[str]:
     """Yield the relative paths of the files below a directory that neither git nor `.warrenerignore` ignores.
 
     Args:
         directory: The directory.
         skip: Subdirectories to leave out.
         strict: Whether it is an error if git ignores the whole directory, or cannot say what it ignores.
+        exclude: Further patterns to leave out.
+        markers: Further names of files whose directories are left out.
     """
-    patterns = [*_ALWAYS_EXCLUDED, *_read_ignore_patterns(directory)]
+    patterns = [*_ALWAYS_EXCLUDED, *exclude, *_read_ignore_patterns(directory)]
     ignored = set[str]()
     pending = [directory]
     with nullcontext() if strict else suppress(InvalidRequestError):
@@ -175,7 +184,7 @@ def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: boo
                 name in ignored
                 or path in skip
                 or _is_excluded(name, patterns)
-                or any((path / marker).exists() for marker in _EXCLUDED_DIR_MARKERS)
+                or any((path / marker).exists() for marker in (*_EXCLUDED_DIR_MARKERS, *markers))
             ):
                 continue
             if path.is_dir() and not path.is_symlink():

@@ -182,15 +182,16 @@ def admit_declared_files(
     """Return an upload that no longer stops at the files which the workflow's `inputs` name themselves."""
     if not (upload.credentials or upload.left_out):
         return upload
-    declared = _list_declared(definition, param_sets, upload.modules)
+    declared = list_declared_files(definition, param_sets, upload.modules)
     provided = declared.union(upload.paths)
     left_out = {path: reason for path, reason in upload.left_out.items() if path not in provided}
     return replace(upload, credentials=upload.credentials - declared, left_out=left_out)
 
 
-def _list_declared(
+def list_declared_files(
     definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None], modules: Mapping[str, bytes]
 ) -> set[str]:
+    """Return the paths that a workflow's `inputs` name themselves, relative to its directory."""
     from warrener.packaging.python_sources import list_call_inputs
     from warrener.workflows.sources import list_declared_inputs
 
@@ -278,7 +279,7 @@ def list_needed_sources(
         found[path] = entry._replace(path=path, mtime_ns=entry.mtime_ns if entry.kind == "file" else _FIXED_MTIME_NS)
     credentials = [path for path, entry in found.items() if _may_hold_credentials(entry)]
     if ignored := {path for path in credentials if is_ignored(Path(directory), path)}:
-        ignored -= _list_declared(definition, param_sets, modules or {})
+        ignored -= list_declared_files(definition, param_sets, modules or {})
     return [entry for path, entry in found.items() if path not in ignored]
 
 

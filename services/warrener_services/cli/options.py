@@ -81,7 +81,7 @@ ChooseOption = Annotated[
     list[RerunChoice] | None,
     typer.Option(
         metavar="|".join(RerunChoice),
-        help="How to go on if continuing the run has two readings. Repeatable.",
+        help="How to go on if there are two readings. Repeatable.",
     ),
 ]
 PublicReasonOption = Annotated[str, typer.Option(help="A reason to show to other users.")]
@@ -117,6 +117,13 @@ def select_host(on: str | None) -> None:
     """Make the rest of the command use the server on the host of `--on`, if one was given."""
     if on is not None:
         os.environ["WARRENER_ON"] = on
+
+
+def select_profile_host(directory: Path, profile: str) -> None:
+    """Like `select_host`, for the host that a profile names. The checks of a workflow's inputs depend on it."""
+    from warrener.config.config_file import load_configuration
+
+    select_host(load_configuration(directory, profile).get("on") or None)
 
 
 def open_client(directory: Path | str | None = None, *, submits: bool = False, **options: Any) -> Client:

@@ -12,7 +12,7 @@ import json
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -156,7 +156,7 @@ class ParameterSweep:
     package: Upload | None = None
     configuration: tuple[Json, ...] = ()
 
-    def submit(self, *, as_json: bool = False) -> None:
+    def submit(self, *, choose: Sequence[str] = (), as_json: bool = False) -> None:
         """Validate all rows, then submit their runs.
 
         Raises:
@@ -172,10 +172,18 @@ class ParameterSweep:
         try:
             with open_client(self.definition.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
                 definition = client.upload_workflow(
-                    LoadedWorkflow(self.definition, self.package, Path.cwd(), {}, configuration=self.configuration),
+                    LoadedWorkflow(
+                        self.definition,
+                        self.package,
+                        Path.cwd(),
+                        {},
+                        configuration=self.configuration,
+                        project=Path(self.definition.directory or "."),
+                    ),
                     (row.params for row in self._read_rows(text)),
                     project=self.run.project,
                     on_progress=print_stderr,
+                    choose=choose,
                 )
                 for batch in self._build_batches(text, batch_size):
                     summary.add(client.submit_many(definition, batch, owner=self.owner))

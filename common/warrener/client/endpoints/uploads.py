@@ -14,7 +14,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
-from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.endpoints.in_place import InPlaceApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     HttpRequest,
@@ -40,7 +40,7 @@ _PART_BYTES = 1024 * 1024
 _MAX_TOKEN_BYTES = 1024
 
 
-class UploadApi(ClientApiBase):
+class UploadApi(InPlaceApi):
     """The client methods that upload files."""
 
     async def prepare(
@@ -107,6 +107,7 @@ class UploadApi(ClientApiBase):
         target: str | None = None,
         dry_run: bool = False,
         on_progress: ProgressMessages | None = None,
+        choose: Sequence[str] = (),
     ) -> dict[str, Json]:
         """Upload what a loaded workflow needs on this server, and return the definition to submit.
 
@@ -117,6 +118,8 @@ class UploadApi(ClientApiBase):
             target: The name of the target of its runs, unless that is the server's default.
             dry_run: Whether to return the definition without uploading anything.
             on_progress: Receives messages for the user, if source files are uploaded.
+            choose: `local-files` or `remote-files`, if the workflow runs in place on another host, and files have
+                changed on both sides.
         """
         from warrener.client.overrides import add_overrides
         from warrener.workflows.spec.value_types import add_value_types
@@ -127,6 +130,7 @@ class UploadApi(ClientApiBase):
         definition = workflow.definition.definition
         upload = workflow.package
         configuration = () if param_sets is ANY_PARAMS else workflow.configuration  # A deployment keeps its values.
+        is_single_run = param_sets is None
         param_sets = [*(param_sets or [workflow.params])]
         # The users of a deployed application must not share a directory, so it always gets its files as an upload.
         is_offered = "application" in definition and None in param_sets and "directory_inode" in definition
@@ -134,8 +138,18 @@ class UploadApi(ClientApiBase):
             from warrener.workflows.spec.application import list_example_params
 
             param_sets += list_example_params(workflow.definition.params, definition["application"].get("params", ()))
-        is_shared = not is_offered and await self._is_directory_shared(definition, project)
-        if not is_shared:
+        is_in_place = not is_offered and self._is_in_place(workflow)
+        is_shared = is_in_place or (not is_offered and await self._is_directory_shared(definition, project))
+        if is_in_place:
+            definition = await self._send_project(
+                workflow,
+                param_sets,
+                choose=choose,
+                on_progress=on_progress,
+                dry_run=dry_run,
+                checks_inputs=is_single_run,
+            )
+        elif not is_shared:
             from warrener.packaging.uploads import replace_directory
 
             definition, upload = await self._connection.run_blocking(

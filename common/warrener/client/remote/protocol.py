@@ -30,6 +30,7 @@ GREETING = b"\nwarrener-agent "
 """It is followed by the rest of a line. That is empty, unless a script of the client reports something instead."""
 GATEWAY_SERVICE = "gateway"
 UI_SERVICE = "ui"
+FILES_SERVICE = "files"
 MAX_LINE_BYTES = 4 * 1024 * 1024
 _HEARTBEAT_INTERVAL_S = 15.0
 _SILENCE_TIMEOUT_S = 120.0

@@ -7,10 +7,12 @@ import json
 import os
 import shlex
 import shutil
+import socket
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, closing, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent import futures
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -55,6 +57,7 @@ if os.path.exists(python):
 sys.stdout.buffer.write({GREETING!r} + json.dumps(host).encode() + b"\\n")
 """
 """Starts the agent with the interpreter `python`. If that is not installed, it describes the host instead."""
+_CLOSE_TIMEOUT_S = 1.0
 _ERROR_TYPES = {"invalid": InvalidSettingsError, "lost": StateDirectoryLostError, "failed": WarrenerError}
 _LOCAL_SETTINGS = frozenset(
     {
@@ -158,6 +161,35 @@ class RemoteServerSession:
 
         self.get_gateway()
         return self._call(run())
+
+    @contextmanager
+    def connect_to_service(self, service: str) -> Iterator[socket.socket]:
+        """Attach, and yield a blocking socket that leads to one of the agent's services."""
+        own, forwarded = socket.socketpair()
+
+        async def forward() -> None:
+            reader, writer = await asyncio.open_connection(sock=forwarded)
+            with closing(writer):
+                if self._multiplexer is not None:
+                    await self._multiplexer.forward(service, reader, writer)
+
+        with own:
+            self.get_gateway()
+            assert self._loop is not None
+            forwarding = asyncio.run_coroutine_threadsafe(forward(), self._loop)
+            try:
+                yield own
+            finally:
+                with suppress(OSError):
+                    own.shutdown(socket.SHUT_RDWR)
+                futures.wait([forwarding], timeout=_CLOSE_TIMEOUT_S)
+
+    def get_directory(self) -> str:
+        """Attach, and return the absolute path of the project's directory on the host."""
+        if self.attached is None:
+            self.get_gateway()
+        assert self.attached is not None
+        return os.path.normpath(self.attached.directory)
 
     def serve_ui(self) -> int:
         """Return a new port of 127.0.0.1 that leads to the server's web UI until `close`."""

@@ -258,6 +258,9 @@ class WorkflowDefinition:
         """Return the values of all parameters for a run. Raise `InvalidWorkflowError` if `params` is invalid."""
         uploaded = (self.definition.get("code") or {}).get("directory")
         values = resolve_params(self.params, params, directory=uploaded or self.directory)
+        if original := self.definition.get("client_directory"):  # Its files stand for their copies.
+            values |= get_project_paths(self.params, values, original)
+            values = resolve_params(self.params, values, directory=self.directory)
         return values | get_project_paths(self.params, values, uploaded) if uploaded else values
 
     @property

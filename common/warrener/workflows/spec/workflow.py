@@ -236,6 +236,8 @@ class WorkflowFieldsSpec(SpecModel):
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
     directory_inode: SkipJsonSchema[int | None] = Field(default=None, ge=0, strict=True)
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
+    client_directory: SkipJsonSchema[DirectoryPath | None] = None
+    """For a run in place on another host, the directory of which `directory` is a copy. The client sets this field."""
     source_paths: SkipJsonSchema[tuple[str, ...]] = ()
     """The paths in the directory that the jobs are known to read. The client sets this field."""
     embedded_files: SkipJsonSchema[dict[str, str]] = Field(default={}, max_length=10_000)

@@ -16,6 +16,7 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result, print_stderr
 from warrener_services.cli.options import (
+    ChooseOption,
     CodeDirOption,
     EnvOption,
     JsonOption,
@@ -59,6 +60,7 @@ def deploy(
     project: WorkflowProjectOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
+    choose: ChooseOption = None,
     dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -70,7 +72,13 @@ def deploy(
     problems = list[str]()
     found = {}
     with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
-        upload = partial(client.upload_workflow, param_sets=ANY_PARAMS, project=project, on_progress=print_stderr)
+        upload = partial(
+            client.upload_workflow,
+            param_sets=ANY_PARAMS,
+            project=project,
+            on_progress=print_stderr,
+            choose=choose or (),
+        )
         for file, loaded in workflows.items():
             with _collect_problems(problems, f"{file}: "):
                 found[file] = client.deploy(upload(loaded, dry_run=True), project=project, owner=owner, dry_run=True)

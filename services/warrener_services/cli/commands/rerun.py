@@ -82,6 +82,7 @@ def rerun(
     A new, linked run does the work. It keeps the first run's `run.id` and logical time, and `warrener runs` lists the
     chain once.
     """
+    from warrener.local.in_place_runs import send_changes
     from warrener_services.cli.input_parsing import read_run_params
 
     if from_ and only:
@@ -93,16 +94,20 @@ def rerun(
     pairs = param or []
     files = params_files or []
     edits = (
-        {} if workflow_file is None else _read_for_runs(workflow_file, code_dir, env, runs, pairs=pairs, files=files)
+        {}
+        if workflow_file is None
+        else _read_for_runs(workflow_file, code_dir, env, runs, pairs=pairs, files=files, choose=choose or ())
     )
 
     def send(client: Client, name: str) -> RunCommandResponse:
-        run = _get_latest_run(client, name).id
+        latest = _get_latest_run(client, name)
+        run = latest.id
         sources: list[Json] = []
         workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs, files, sources.append))
         if workflow is None:
             _check_upload(client, run, params)
             _check_embedded_files(client, run, is_skipped=bool(only))
+            send_changes(client, latest, choose or (), print_stderr)
         linked = client.rerun(
             run,
             from_ or only or (),
@@ -127,7 +132,7 @@ def rerun(
         with open_client() as client:
             run = send(client, runs[0])
             print_stderr(describe(run))
-            raise typer.Exit(watch_run(client, run.id, as_json=as_json))
+            raise typer.Exit(watch_run(client, run.id, as_json=as_json, choose=choose or ()))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
         print_error(problem)
@@ -152,6 +157,7 @@ def _read_for_runs(
     *,
     pairs: Sequence[str],
     files: Sequence[Path],
+    choose: Sequence[str],
 ) -> dict[str, _Edit]:
     """Read an edited workflow and the parameters in `pairs` and `files`, and upload its code. The keys are the runs."""
     from warrener.client.requests import is_python_workflow
@@ -179,7 +185,12 @@ def _read_for_runs(
             loaded = replace(loaded, configuration=(*loaded.configuration, *sources[-1:]))
             params = update_params(edited.definition.params, current.params, edited.params) if edited else loaded.params
             definition = client.upload_workflow(
-                loaded, [params], project=current.project, target=current.target or None, on_progress=print_stderr
+                loaded,
+                [params],
+                project=current.project,
+                target=current.target or None,
+                on_progress=print_stderr,
+                choose=choose,
             )
             edits[run] = definition, dict(loaded.params)
     return edits

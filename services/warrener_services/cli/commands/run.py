@@ -40,6 +40,7 @@ from warrener_services.cli.options import (
     ProfileOption,
     TargetOption,
     select_host,
+    select_profile_host,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand, is_pair, suggest_param_option
 from warrener_services.cli.working_directory import check_working_directory
@@ -177,16 +178,18 @@ def run(
     }
     options |= {"check_inputs": check_inputs} if check_inputs or touch else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
+    if is_remote and profile and not on:
+        select_profile_host(Path(file).absolute().parent, profile)
     workflow = read_workflow(file, code_dir, env, param or [], params or [], is_remote=is_remote, select=select)
     check_working_directory(workflow.function, workflow.params, "run", file)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
     options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
+    options |= {"choose": choose} if choose else {}
     if dry_run:
         _show_dry_run(workflow, profile, options, as_json=as_json)
         return
     print_schedule_hint(workflow)
     options |= {"jobs": jobs, "profile": profile}
-    options |= {"choose": choose} if choose else {}
     if detach:
         from warrener.local.run_progress.printer import ProgressPrinter
         from warrener.local.runner import start_detached

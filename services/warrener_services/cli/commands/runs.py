@@ -29,6 +29,7 @@ from warrener_services.cli.formatting.terminal import (
     render_state,
 )
 from warrener_services.cli.options import (
+    ChooseOption,
     JsonOption,
     ProjectOption,
     RunArgument,
@@ -286,6 +287,7 @@ def status(
     task: TaskArgument = None,
     *,
     watch: WatchOption = False,
+    choose: ChooseOption = None,
     graph: Annotated[bool, typer.Option("--graph", help="Draw the run's dependency graph.")] = False,
     attempt: Annotated[int | None, typer.Option(min=1, help="Show the task's specification for this attempt.")] = None,
     as_json: JsonOption = False,
@@ -295,7 +297,7 @@ def status(
 
     name, task = split_run_and_task(run, task)
     if watch and task is None and not graph:
-        raise typer.Exit(_watch(name, as_json=as_json))
+        raise typer.Exit(_watch(name, choose or (), as_json=as_json))
     with open_run_reader() as client:
         if task is not None:
             detail = client.get_task(name, task, attempt=attempt)
@@ -326,14 +328,14 @@ def _offers_results(client: RunReader, run: RunDetailView) -> bool:
     return isinstance(output, dict) and "directory" not in output
 
 
-def _watch(run: str, *, as_json: bool) -> int:
+def _watch(run: str, choose: Sequence[str], *, as_json: bool) -> int:
     from warrener_services.cli.formatting.live_view import watch_run
 
     with open_client() as client:
         named = client.get_status(run, max_tasks=0)
         if named.latest_run is not None:
             print_stderr(f"Watching run {named.latest_run}, which continues {named.id}.")
-        return watch_run(client, named.latest_run or named.id, as_json=as_json, output_since=now())
+        return watch_run(client, named.latest_run or named.id, as_json=as_json, choose=choose, output_since=now())
 
 
 @command(_CANCEL_EPILOG)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import json
 import sys
+from collections.abc import Sequence
 from contextlib import redirect_stdout
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
 )
 from warrener_services.cli.options import (
+    ChooseOption,
     CodeDirOption,
     EnvOption,
     JsonOption,
@@ -106,6 +108,7 @@ def submit(
     expires: _ExpiresOption = None,
     tag: TagOption = None,
     note: NoteOption = "",
+    choose: ChooseOption = None,
     watch: WatchOption = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -134,7 +137,7 @@ def submit(
         **parse_start_options(at, delay, expires),
     }
     if param_file is None:
-        _submit_one_run(workflow, watch=watch, as_json=as_json, owner=owner, **options)
+        _submit_one_run(workflow, watch=watch, as_json=as_json, choose=choose or (), owner=owner, **options)
         return
     if watch:
         raise InvalidRequestError(
@@ -145,7 +148,7 @@ def submit(
 
     request = build_run_request(workflow.params, **options)
     sweep = ParameterSweep(workflow.definition, param_file, request, owner, workflow.package, workflow.configuration)
-    sweep.submit(as_json=as_json)
+    sweep.submit(as_json=as_json, choose=choose or ())
 
 
 def _submit_one_run(
@@ -153,6 +156,7 @@ def _submit_one_run(
     *,
     watch: bool,
     as_json: bool,
+    choose: Sequence[str],
     **options: Any,
 ) -> None:
     """Submit a run and print its ID, or with `watch`, follow it and exit with a code that reflects its result.
@@ -161,7 +165,11 @@ def _submit_one_run(
     """
     with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
         definition = client.upload_workflow(
-            workflow, project=options.get("project"), target=options.get("target"), on_progress=print_stderr
+            workflow,
+            project=options.get("project"),
+            target=options.get("target"),
+            on_progress=print_stderr,
+            choose=choose,
         )
         run = client.submit(definition, workflow.params, **options)
         for warning in run.note.splitlines() if run.new else ():
@@ -175,7 +183,7 @@ def _submit_one_run(
 
         if not as_json:
             print_line(f"{'Started' if run.new else 'Watching'} run {run.id} of {workflow.definition.name}.")
-        raise typer.Exit(watch_run(client, run.id, as_json=as_json, directory=workflow.directory))
+        raise typer.Exit(watch_run(client, run.id, as_json=as_json, directory=workflow.directory, choose=choose))
 
 
 def print_schedule_hint(workflow: LoadedWorkflow) -> None:
@@ -305,6 +313,7 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str], files: li
 
 
 def _find_problems(definition: WorkflowDefinition, read_params: ParamsReader | None = None) -> list[ValidationProblem]:
+    from warrener.client.in_place.definitions import is_checked_on_host
     from warrener.workflows.sources import find_missing_inputs
     from warrener_services.cli.target_and_limit_checks import find_unknown_references
 
@@ -315,8 +324,9 @@ def _find_problems(definition: WorkflowDefinition, read_params: ParamsReader | N
     problems = [
         *definition.find_static_problems(),
         *find_unknown_references(definition),
-        *find_missing_inputs(definition, params, has_gateway=_is_on_other_host(definition), notes=notes),
     ]
+    if not is_checked_on_host(definition):
+        problems += find_missing_inputs(definition, params, has_gateway=_is_on_other_host(definition), notes=notes)
     for note in notes:
         print_stderr(f"note: {note}")
     return problems

@@ -39,6 +39,7 @@ from warrener.formats.control_characters import shorten_reason, strip_control_ch
 from warrener.formats.json_utils import Json
 from warrener.formats.sizes import format_size
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.in_place_runs import receive_results
 from warrener.local.published_files import PublishedFiles, download_results, find_own_upload
 from warrener.local.run_progress.follower import RunFollower
 from warrener.local.run_progress.printer import ProgressPrinter
@@ -84,6 +85,7 @@ def watch_run(
     as_json: bool = False,
     output_since: datetime | None = None,
     directory: Path | None = None,
+    choose: Sequence[str] = (),
 ) -> int:
     """Watch a run until it finishes, and return the exit code. Ctrl-C stops watching but does not cancel the run.
 
@@ -93,6 +95,7 @@ def watch_run(
         as_json: Whether to print only the final result, as JSON.
         output_since: The output of tasks that ended before this time is not shown.
         directory: The workflow's directory, if this command has submitted the run.
+        choose: The values of `--choose`, for the results of a run in place.
     """
     has_ended = False
     try:
@@ -107,6 +110,7 @@ def watch_run(
                 return download_results(client, uploaded, follower.notify, detail)
 
             summary = follower.retry(lambda: summarize_run(client, run, download))
+            summary = follower.retry(lambda: receive_results(client, summary, follower.notify, choose, directory))
     except KeyboardInterrupt:
         command = f"warrener status {run} --watch"
         if has_ended:

@@ -14,6 +14,7 @@ import json
 import os
 import shlex
 import shutil
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -30,6 +31,7 @@ from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.installation import INSTALLATIONS_DIR
 from warrener.client.remote.locations import HOSTED_FILE, read_private_json, write_private_json
 from warrener.client.remote.protocol import (
+    FILES_SERVICE,
     GATEWAY_SERVICE,
     GREETING,
     UI_SERVICE,
@@ -101,7 +103,7 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
         return
     if isinstance(server, _LocalServer):
         send(ready=asdict(server.attached))
-        await _forward_connections(server.session, reader, writer)
+        await _forward_connections(server.session, Path(request.directory), reader, writer)
     else:
         server[1].write(json.dumps(asdict(request)).encode() + b"\n")
         await other_hosts.relay((reader, writer), server)
@@ -225,7 +227,7 @@ def _find_slurm_rejection(request: AttachRequest) -> str:
 
 
 async def _forward_connections(
-    session: LocalServerSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    session: LocalServerSession, project: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Serve the client's channels. If the server ends, so does the agent, and the next one starts a new server."""
     assert session.record is not None
@@ -236,6 +238,10 @@ async def _forward_connections(
     async def connect(service: str) -> Stream:
         if service in sockets:
             return await asyncio.open_unix_connection(sockets[service])
+        if service == FILES_SERVICE:
+            served, connected = socket.socketpair()
+            services.append(asyncio.create_task(asyncio.to_thread(_serve_files, served, project)))
+            return await asyncio.open_connection(sock=connected)
         if service != WHEELS_SERVICE:
             raise ConnectionRefusedError
         own, forwarded = await open_stream_pair()
@@ -252,6 +258,13 @@ async def _forward_connections(
     loop.add_reader(session.fileno(), stop)  # A ready server sends nothing until it fails.
     await asyncio.wait([forwarding])
     await asyncio.gather(*services)
+
+
+def _serve_files(connection: socket.socket, project: Path) -> None:
+    with connection:
+        from warrener.client.in_place.channel import serve_files  # Most commands do without these modules.
+
+        serve_files(connection, project)
 
 
 async def _open_standard_streams() -> Stream:

@@ -1,0 +1,70 @@
+"""Selects the files of a project that are sent to its directory on a host, by the rules for uploading a directory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from warrener.client.in_place.tree import ENVIRONMENT_MARKERS, OWN_NAMES, TEMPORARY_SUFFIX, is_transferable
+from warrener.core.errors import InvalidRequestError
+from warrener.files.workspace import format_names
+from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
+from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
+
+_MAX_PATHS_PER_GIT_CALL = 200
+
+
+def list_project_files(project: Path) -> set[str]:
+    """Return the relative paths of the files that no ignore rule excludes. `project` must be resolved.
+
+    Raises:
+        InvalidRequestError: If one of them is neither a file nor a link to another of them.
+        OSError: If a directory cannot be read.
+    """
+    listed = list_tree_files(project, exclude=(*OWN_NAMES, f".*{TEMPORARY_SUFFIX}"), markers=ENVIRONMENT_MARKERS)
+    names = {*filter(is_transferable, listed)}
+    for name in sorted(names):
+        path = project / name
+        if not path.is_file() or (path.is_symlink() and _find_target(project, name) not in names):
+            raise InvalidRequestError(
+                f"nothing was sent: {name} is neither a file nor a link to another file that is sent; exclude it in "
+                f"{project / IGNORE_FILE}, and create it in the project's directory on the host if the jobs need it"
+            )
+    return names
+
+
+def list_deleted(project: Path, names: Iterable[str]) -> list[str]:
+    """Return those of some paths that no longer have a file. What an ignore rule excludes is the host's own."""
+    gone = [name for name in names if not (project / name).is_file() and not is_ignored(project, name)]
+    ignored = set[str]()
+    for start in range(0, len(gone), _MAX_PATHS_PER_GIT_CALL):
+        ignored |= select_git_ignored(project, gone[start : start + _MAX_PATHS_PER_GIT_CALL])
+    return [name for name in gone if name not in ignored]
+
+
+def list_credentials(project: Path, names: Iterable[str]) -> list[str]:
+    """Return those of some files that may hold credentials, also if a link gives them another name."""
+
+    def has_git_credentials(name: str) -> bool:
+        content = (project / name).read_bytes() if is_git_config(name) else b""
+        return strip_git_credentials(content) != content
+
+    return [
+        name
+        for name in names
+        if may_hold_credentials(name) or may_hold_credentials(_find_target(project, name)) or has_git_credentials(name)
+    ]
+
+
+def reject_credentials(project: Path, names: Collection[str]) -> None:
+    """Raise `InvalidRequestError` if there are files about which the user has yet to decide."""
+    if names:
+        raise InvalidRequestError(
+            f"nothing was sent: {format_names(sorted(names))} may hold credentials. To leave such a file out, list it "
+            f"in {project / IGNORE_FILE}. To send it, name the file itself in inputs"
+        )
+
+
+def _find_target(project: Path, name: str) -> str:
+    return os.path.relpath(os.path.realpath(project / name), project)
