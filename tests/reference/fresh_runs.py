@@ -25,7 +25,7 @@ from warrener.model.ids import DEFAULT_PROJECT
 from warrener.model.run_states import FINAL_RUN_STATES, RunState
 from warrener.model.task_states import TaskState
 from warrener_services.control_plane.db.base import Transaction
-from warrener_services.control_plane.events.journal import open_journal, publish_event
+from warrener_services.control_plane.events.journal import open_write_log, publish_event
 
 _MAX_STEPS = 400
 _APPROVE = {"timeout": "4s", "default": "approve"}
@@ -124,7 +124,7 @@ class Execution:
         return {row.name: json.loads(row.output or "null") for row in done}
 
     def _send_event(self, tx: Transaction) -> None:
-        with open_journal(tx, self.cluster.now) as journal:
+        with open_write_log(tx, self.cluster.now) as journal:
             publish_event(journal, DEFAULT_PROJECT, "go", "", {})
 
     def rerun(self, tasks: list[str]) -> bool:

@@ -35,7 +35,7 @@ from tests.simulation.loop import CURRENT_PROCESS, InvariantViolation, SimLoop, 
 from tests.simulation.schedules import list_schedule_violations
 from tests.simulation.store import START_TIME, SimDatabase, SimStore
 from tests.simulation.trace import Trace
-from tests.support.inline_sqlite import InlineSqliteDriver
+from tests.support.inline_sqlite import InlineSqliteBackend
 from tests.support.scheduler_harness import run_sync
 from warrener.broker.base import Message
 from warrener.broker.memory import DEFAULT_USER
@@ -181,7 +181,7 @@ class Simulator:
         self._create_services()
         self._save_pools()
         if self.seed % 3 == 2:
-            await SqlStore(InlineSqliteDriver(self.database.engine)).transact(
+            await SqlStore(InlineSqliteBackend(self.database.engine)).transact(
                 lambda tx: producers.set_up(tx, self.shards)
             )
             self.checks.events = EventInvariantChecker(self.database.connection, self.loop)
@@ -272,7 +272,7 @@ class Simulator:
 
     def _save_pools(self, revoked: str | None = None) -> None:
         """Store the named pools. A pool that was revoked before is accepted again."""
-        store = SqlStore(InlineSqliteDriver(self.database.engine))
+        store = SqlStore(InlineSqliteBackend(self.database.engine))
         for name in self.pools if DEFAULT_POOL not in self.pools else ():
             row = PoolRow(name, (DEFAULT_PROJECT,), revoked_at=START_TIME if name == revoked else None)
             self.trace.add("pools", name, "is revoked" if row.revoked_at else "is active")

@@ -13,12 +13,12 @@ from typing import Any, TypeVar
 from tests.simulation.faults import FaultRates
 from tests.simulation.loop import CURRENT_PROCESS
 from tests.simulation.trace import Trace
-from tests.support.inline_sqlite import InlineSqliteDriver
+from tests.support.inline_sqlite import InlineSqliteBackend
 from tests.support.scheduler_harness import migrated_engine
 from warrener.core.errors import StoreUnavailableError
+from warrener_services.control_plane.db.backend import PendingDatabaseWrite
 from warrener_services.control_plane.db.base import InstallationInfo, Transaction
 from warrener_services.control_plane.db.changes import ChangeSet
-from warrener_services.control_plane.db.driver import PendingDatabaseWrite
 from warrener_services.control_plane.db.store import SqlStore
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ class SimStore:
     ) -> None:
         self._database, self._rng, self._faults, self._trace = database, rng, faults, trace
         self._committed = committed
-        self._sql = SqlStore(InlineSqliteDriver(database.engine))
+        self._sql = SqlStore(InlineSqliteBackend(database.engine))
         self._last = PendingDatabaseWrite()
 
     async def migrate(self, *, shards: int) -> InstallationInfo:

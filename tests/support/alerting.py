@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from tests.support.background import run_in_background
-from tests.support.inline_sqlite import InlineSqliteDriver
+from tests.support.inline_sqlite import InlineSqliteBackend
 from tests.support.scheduler_harness import memory_engine
 from tests.support.worker_harness import LoopClock
 from warrener.broker.memory import MemoryBroker
@@ -66,7 +66,7 @@ class AlertingTestbed:
 
     def __init__(self) -> None:
         self.database = memory_engine()
-        self.store = SqlStore(InlineSqliteDriver(self.database))
+        self.store = SqlStore(InlineSqliteBackend(self.database))
         self.broker = MemoryBroker()
         self.mail = FakeMailChannel()
         self.clock = LoopClock()

@@ -14,7 +14,7 @@ import pytest
 from tests.simulation.faults import FaultRates
 from tests.simulation.store import SimDatabase, SimStore
 from tests.simulation.trace import Trace
-from tests.support.inline_sqlite import InlineSqliteDriver
+from tests.support.inline_sqlite import InlineSqliteBackend
 from tests.support.scheduler_harness import memory_engine
 from warrener.model.ids import RunId, new_run_id
 from warrener.model.task_queues import TaskQueue
@@ -44,7 +44,7 @@ def open_database(url: str) -> Iterator[StoreFactory]:
     """Yield a store factory for a database URL, or for the special values "in memory" and "simulated"."""
     if url == "in memory":
         engine = memory_engine()
-        yield lambda: SqlStore(InlineSqliteDriver(engine))
+        yield lambda: SqlStore(InlineSqliteBackend(engine))
         engine.dispose()
     elif url == "simulated":
         database, trace = SimDatabase(SHARDS), Trace(asyncio.get_running_loop().time)

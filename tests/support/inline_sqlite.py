@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from sqlalchemy import Connection, Engine
 
-from warrener_services.control_plane.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
+from warrener_services.control_plane.db.backend import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener_services.control_plane.db.sqlite import _apply_after, _run_in_transaction
 
 
-class InlineSqliteDriver:
-    """A `DatabaseDriver` for simulations. It runs SQLite without a thread, and therefore blocks the event loop."""
+class InlineSqliteBackend:
+    """A `DatabaseBackend` for simulations. It runs SQLite without a thread, and therefore blocks the event loop."""
 
     description = "the in-memory database"
 

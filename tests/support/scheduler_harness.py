@@ -21,7 +21,7 @@ from sqlalchemy import Connection
 from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
-from tests.support.inline_sqlite import InlineSqliteDriver
+from tests.support.inline_sqlite import InlineSqliteBackend
 from tests.support.statement_cache import create_engine
 from tests.support.stored_plans import forget_definitions
 from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
@@ -118,7 +118,7 @@ def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
     """Yield a store on a new in-memory SQLite database, which is already migrated if `shards` is given."""
     engine = memory_engine() if shards is None else migrated_engine(shards)
     try:
-        yield SqlStore(InlineSqliteDriver(engine))
+        yield SqlStore(InlineSqliteBackend(engine))
     finally:
         engine.dispose()
 
@@ -127,7 +127,7 @@ def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
 def _get_migrated_image(shards: int) -> bytes:
     """Return a serialized, migrated database. It is cached because migrating takes longer than most tests."""
     engine = memory_engine()
-    run_sync(SqlStore(InlineSqliteDriver(engine)).migrate(shards=shards))
+    run_sync(SqlStore(InlineSqliteBackend(engine)).migrate(shards=shards))
     try:
         with engine.connect() as connection:
             return _sqlite3(connection).serialize()
@@ -288,7 +288,7 @@ class SchedulerHarness:
         self.now = START
         self._database = migrated_engine(shards)
         finalize(self, self._database.dispose)  # Close the database however the test ends.
-        self.store = SqlStore(InlineSqliteDriver(self._database))
+        self.store = SqlStore(InlineSqliteBackend(self._database))
         self.engine = SchedulerEngine(self.config)
         self.engine.state.peers.name = "scheduler-a"
         self.workers: dict[str, FakeWorker] = {}

@@ -9,7 +9,7 @@ from random import Random
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.model.ids import AttemptRef, InstanceId
-from warrener.worker.persistence.journal import _read_entries
+from warrener.worker.persistence.record_file import _read_entries
 from warrener.worker.persistence.running_attempts import TABLE_SIZE_BYTES, SliceableByteBuffer
 from warrener.worker.persistence.spool import JOURNAL_FILE, SpooledReport, WorkerStorage
 

@@ -46,13 +46,13 @@ def lock(name: object) -> Iterator[None]:
         held.release()
 
 
-def get_signature(stats: os.stat_result) -> str:
+def get_stamp(stats: os.stat_result) -> str:
     """Return a text that changes whenever a file is written, replaced, renamed or linked."""
     return f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns} {stats.st_ctime_ns}"
 
 
 def is_settled(stats: os.stat_result) -> bool:
-    """Return whether the last change of a file is so long ago that another one would alter its signature."""
+    """Return whether the last change of a file is so long ago that another one would alter its stamp."""
     return time.time() - stats.st_ctime > _COARSE_TICK_S
 
 
@@ -90,7 +90,7 @@ class DigestCache:
             if not is_final:
                 _wait_for_next_timestamp(stats)
             digest = _compute_digest(descriptor)
-            if get_signature(os.fstat(descriptor)) == get_signature(stats):
+            if get_stamp(os.fstat(descriptor)) == get_stamp(stats):
                 self.remember(stats, digest)
         return digest
 
@@ -115,7 +115,7 @@ class DigestCache:
             with suppress(OSError):
                 self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with open_directory(self._directory) as dir_fd:
-                    write_atomically(dir_fd, _get_record_name(stats), f"{get_signature(stats)}={digest}".encode())
+                    write_atomically(dir_fd, _get_record_name(stats), f"{get_stamp(stats)}={digest}".encode())
 
     def find(self, stats: os.stat_result) -> str | None:
         """Return the digest of a file with this status, if it is known."""
@@ -123,7 +123,7 @@ class DigestCache:
             path = f"{self._directory}/{_get_record_name(stats)}"
             with suppress(OSError):
                 known, _, digest = read_regular_file(path, _MAX_RECORD_BYTES).decode(errors="replace").partition("=")
-                if known == get_signature(stats) and len(digest) == hashlib.sha256().digest_size * 2:
+                if known == get_stamp(stats) and len(digest) == hashlib.sha256().digest_size * 2:
                     os.utime(path)  # Site cleanup deletes the records that have not been used for a long time.
                     return digest
         return None

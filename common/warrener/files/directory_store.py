@@ -7,7 +7,7 @@
 The store keeps no copy of what a job has written in the workflow's directory, and need not keep one of a published
 result. It records only their locations. A location counts while the file there still has the content.
 
-Nothing in the directory is trusted. Content is verified before each use, which reads it only if its signature has
+Nothing in the directory is trusted. Content is verified before each use, which reads it only if its stamp has
 changed (see `digests.py`). Content that does not match its key is deleted, and is then missing like any other.
 """
 
@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from warrener.core.system.files import try_copy_range, try_reflink
-from warrener.files.digests import MIN_REMEMBERED_BYTES, DigestCache, get_signature, read_chunks
+from warrener.files.digests import MIN_REMEMBERED_BYTES, DigestCache, get_stamp, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.overlap import meanwhile
@@ -300,12 +300,12 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
     if entry.size_bytes < MIN_REMEMBERED_BYTES:  # It has to be read anyway.
         _write_verified(read_chunks(source), target, entry.digest, entry.path)
     else:
-        before = get_signature(os.fstat(source))
+        before = get_stamp(os.fstat(source))
         if digests.find(os.fstat(source)) not in (None, entry.digest):
             raise DigestMismatchError(f"{entry.path} changed while it was copied")
         with meanwhile(partial(_clone_or_copy, source, target), entry.size_bytes):
             is_intact = digests.get_digest(source) == entry.digest
-        if is_intact and get_signature(os.fstat(source)) != before:  # A new link or mode also changes the signature.
+        if is_intact and get_stamp(os.fstat(source)) != before:  # A new link or mode also changes the stamp.
             is_intact = digests.get_digest(target, is_final=True) == entry.digest
         if not is_intact:
             raise DigestMismatchError(f"{entry.path} changed while it was copied")
@@ -323,7 +323,7 @@ def _clone_or_copy(source: int, target: int) -> None:
             step_bytes = min(end - offset, _COPY_STEP_BYTES)
             copied_bytes = try_copy_range(source, target, offset, step_bytes)
             copied_bytes = copied_bytes or os.pwrite(target, os.pread(source, step_bytes, offset), offset)
-            if not copied_bytes:  # The file has shrunk, which its signature shows.
+            if not copied_bytes:  # The file has shrunk, which its stamp shows.
                 return
             offset += copied_bytes  # noqa: PLW2901
     os.ftruncate(target, size_bytes)

@@ -35,7 +35,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.files.digests import DigestCache, get_signature, read_chunks
+from warrener.files.digests import DigestCache, get_stamp, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
 from warrener.files.disk_space import release_space, require_ample_space, reserve_space
 from warrener.files.manifest import (
@@ -168,10 +168,10 @@ class FailedOutputs(NamedTuple):
 
 
 class _Placed(NamedTuple):
-    """The plan, and the signature of each input as the job got it."""
+    """The plan, and the stamp of each input as the job got it."""
 
     plan: WorkspacePlan
-    signatures: dict[str, str]
+    stamps: dict[str, str]
 
 
 class _Record(NamedTuple):
@@ -280,7 +280,7 @@ class Workspace:
         for entry in plan.inputs:
             path = posixpath.join(plan.project_dir, entry.path)
             if path.startswith("/") and entry.kind == "file" and entry.path not in outputs:
-                placed.signatures[path] = _get_version(path)
+                placed.stamps[path] = _get_version(path)
         for entry in _list_delivered(plan):  # Another run may have delivered its own file to that path.
             with open_resolved_fd(Path(plan.project_dir, entry.path).resolve()) as file:
                 if self._store.digests.get_digest(file) != entry.digest:
@@ -351,7 +351,7 @@ class Workspace:
                 except OSError as error:
                     raise (OSError(error.errno, error.strerror, entry.path) if error.errno else error) from None
             if entry.kind == "file":
-                placed.signatures[entry.path] = get_signature(os.stat(path))
+                placed.stamps[entry.path] = get_stamp(os.stat(path))
         for name, entry in sorted(paths.items(), reverse=True):
             if entry.kind == "directory":
                 os.chmod(f"{base}/{name}", entry.mode | 0o700)
@@ -454,14 +454,14 @@ class Workspace:
             return FailedOutputs(tails=ends, values=values)
         job_dir = Path(self._get_job_dir(placed.plan))
         kept_dir = self._site.get_failed_dir(self._ref)
-        given = {signature.rpartition(" ")[0] for signature in placed.signatures.values()}
+        given = {stamp.rpartition(" ")[0] for stamp in placed.stamps.values()}
         collected = record.collected.entries if record.collected else ()
         stored = {entry.path for entry in collected if entry.kind == "file" and self._store.has_copy(entry.key)}
         sizes = {
             name: stats.st_size
             for name, stats in _walk(job_dir, is_lenient=True)
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files and name not in stored
-            if get_signature(stats).rpartition(" ")[0] not in given  # The job may have renamed an input.
+            if get_stamp(stats).rpartition(" ")[0] not in given  # The job may have renamed an input.
         }
         is_kept = False
         is_full = shutil.disk_usage(self.directory).free < _LAST_FREE_BYTES
@@ -517,8 +517,8 @@ class Workspace:
         try:
             with open_regular_fd(self._record_path) as descriptor:
                 first, *appended = b"".join(read_chunks(descriptor)).partition(_END_OF_PATHS)[2].split(b"\n")
-            plan, signatures, filled_ns = json.loads(first)
-            record = _Record(_Placed(WorkspacePlan.from_json(plan), signatures), filled_ns)
+            plan, stamps, filled_ns = json.loads(first)
+            record = _Record(_Placed(WorkspacePlan.from_json(plan), stamps), filled_ns)
         except (FileNotFoundError, ValueError, TypeError):
             return None
         for line in appended[-1:]:
@@ -549,7 +549,7 @@ class _OutputScan:
         """Raise `TaskFailedError` if an input has changed that was copied into the workflow's directory for the job."""
         for entry in _list_delivered(self._plan):
             path = posixpath.join(self._plan.project_dir, entry.path)
-            if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
+            if entry.path not in self._outputs and _get_version(path) not in (self._placed.stamps[path], "missing"):
                 raise TaskFailedError(
                     FailureCause.REJECTED,
                     f"the input {entry.path} changed in the workflow's directory while the job ran; if the job updates "
@@ -575,7 +575,7 @@ class _OutputScan:
             self._add(name, f"{results_dir}/{name}", stats)
         changed = [
             name
-            for name, version in self._placed.signatures.items()
+            for name, version in self._placed.stamps.items()
             if name[0] == "/" and _get_version(name) != version and not find_volatile_root(name)
             if not self._is_only_touched(name)
         ]
@@ -643,7 +643,7 @@ class _OutputScan:
         self._add(entry.path, f"{self._job_dir}/{entry.path}", stats)
 
     def _is_modified(self, entry: Entry, stats: os.stat_result) -> bool:
-        if get_signature(stats) == self._placed.signatures.get(entry.path):
+        if get_stamp(stats) == self._placed.stamps.get(entry.path):
             return False
         path = Path(self._job_dir, entry.path)
         if entry.kind != "file":
@@ -654,7 +654,7 @@ class _OutputScan:
             if path != Path(entry.source or self._store.get_path(entry.key)).resolve() or not path.exists():
                 return True
             stats = path.lstat()
-            if get_signature(stats) == self._placed.signatures.get(entry.path):
+            if get_stamp(stats) == self._placed.stamps.get(entry.path):
                 return False
         return not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest
 
@@ -832,7 +832,7 @@ def _is_touched(entry: Entry, stats: os.stat_result) -> bool:
 def _get_version(path: str) -> str:
     """Return text that changes when a file is modified or replaced, but not when it gets a new link or mode."""
     try:
-        return get_signature(os.stat(path)).rpartition(" ")[0]
+        return get_stamp(os.stat(path)).rpartition(" ")[0]
     except OSError:
         return "missing"
 

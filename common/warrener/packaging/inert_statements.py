@@ -16,7 +16,7 @@ from warrener.packaging.module_names import (
     ModuleNames,
     Target,
     get_called_name,
-    get_chain,
+    get_dotted_name,
     iter_scope,
     list_bound_names,
     list_children,
@@ -107,7 +107,7 @@ class InertStatements:
         return True
 
     def _resolve(self, module: str, node: ast.AST, local: set[str]) -> Target:
-        chain = get_chain(node)
+        chain = get_dotted_name(node)
         return self._names.resolve_global(module, chain) if chain and chain[0] not in local else Target([], [], [], [])
 
     def _is_inert_call(self, module: str, call: ast.Call, local: set[str], owned: set[str]) -> bool:

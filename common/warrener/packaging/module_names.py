@@ -179,7 +179,7 @@ def is_main_block(node: ast.AST) -> bool:
     return isinstance(node, ast.If) and not node.orelse and ast.unparse(node.test) == "__name__ == '__main__'"
 
 
-def get_chain(node: ast.AST) -> tuple[str, ...]:
+def get_dotted_name(node: ast.AST) -> tuple[str, ...]:
     """Return the names in an expression such as `a.b.c`, or nothing if it has another form."""
     attributes = list[str]()
     while isinstance(node, ast.Attribute):

@@ -22,7 +22,7 @@ from warrener.packaging.module_names import (
     ModuleNames,
     Target,
     get_called_name,
-    get_chain,
+    get_dotted_name,
     iter_scope,
     list_children,
     list_header,
@@ -154,7 +154,7 @@ class PathScanner:
                 found += ((owner, *one) for one in self._substitute(node, scope))
             elif isinstance(node, ast.List | ast.Tuple | ast.Dict | ast.Starred):
                 pending += ((child, use) for child in list_children(node))
-            elif not get_chain(node):
+            elif not get_dotted_name(node):
                 leaves += list_children(node)
             else:  # It may be an attribute of a path that is not known here.
                 leaves += [node.value] if isinstance(node, ast.Attribute) else []
@@ -187,7 +187,7 @@ class PathScanner:
         opening = Use.UNSEEN_READ if mode is None else Use.SEEN_READ if "r" in mode else Use.WRITE
         receiver = Use.UNSEEN_READ
         first = other = Use.MENTION if name in _LABELLING_CALLS or target.definitions else Use.UNSEEN_READ
-        if get_chain(call.func)[:2] == ("sys", "path") or name == "getLogger":
+        if get_dotted_name(call.func)[:2] == ("sys", "path") or name == "getLogger":
             first = other = Use.NONE
         elif name == "open":
             receiver, first = (

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple, TypeGuard
 
-from warrener.packaging.module_names import FunctionNode, Target, get_called_name, get_chain
+from warrener.packaging.module_names import FunctionNode, Target, get_called_name, get_dotted_name
 from warrener.packaging.path_patterns import (
     PathScanner,
     Scope,
@@ -134,7 +134,7 @@ class ProjectReferences(PathScanner):
             return mark_variable("os", "environ")
         for definition in target.definitions:
             bindings = self._names.modules[definition.module].bindings
-            names = (get_assigned_name(definition.node), getattr(definition.node, "name", ""), *get_chain(node))
+            names = (get_assigned_name(definition.node), getattr(definition.node, "name", ""), *get_dotted_name(node))
             name = next((name for name in names if definition.node in bindings.get(name, ())), "")
             if name and not isinstance(definition.node, FunctionNode):
                 return mark_variable(definition.module, name) + "".join(map(mark_step, definition.attributes))

@@ -35,7 +35,7 @@ from warrener.packaging.module_names import (
     ModuleNames,
     Target,
     get_called_name,
-    get_chain,
+    get_dotted_name,
     is_main_block,
     iter_scope,
     list_bound_names,
@@ -288,17 +288,17 @@ class _GraphBuilder:
                     self._visit_import(node, scope)
                 case ast.Call() if self._visit_lookup(node, scope):
                     pass
-                case ast.Call(func=function) if get_chain(function):
+                case ast.Call(func=function) if get_dotted_name(function):
                     self._refer(function, scope, is_called=True)
                     pending += [*node.args, *node.keywords]
-                case ast.Subscript(slice=ast.Name(id="__name__")) if get_chain(node.value) == ("sys", "modules"):
+                case ast.Subscript(slice=ast.Name(id="__name__")) if get_dotted_name(node.value) == ("sys", "modules"):
                     scope.node.edges.add(self._whole[scope.module.name])
                 case ast.Name(ctx=ast.Store()):
                     pass
                 case ast.AugAssign(target=ast.Name()):
                     self._refer(node.target, scope, is_called=False)
                     pending.append(node.value)
-                case ast.Name() | ast.Attribute() if get_chain(node):
+                case ast.Name() | ast.Attribute() if get_dotted_name(node):
                     self._refer(node, scope, is_called=False)
                 case ast.Expr(value=ast.Constant()):  # It is a docstring.
                     pass
@@ -360,7 +360,7 @@ class _GraphBuilder:
         """Return what an expression such as `a.b.c` refers to, and record that for it and for `a.b` and `a`."""
         if isinstance(expression, ast.Attribute):
             self._resolve(expression.value, scope)
-        first, *attributes = chain = get_chain(expression)
+        first, *attributes = chain = get_dotted_name(expression)
         imports = scope.imports.get(first, ())
         targets = [self._names.resolve(one.module, (*one.attributes, *attributes)) for one in imports]
         if first not in scope.local:
@@ -377,7 +377,7 @@ class _GraphBuilder:
 
     def _refer(self, expression: ast.AST, scope: _Scope, *, is_called: bool) -> None:
         target = self._resolve(expression, scope)
-        attributes = get_chain(expression)[1:]
+        attributes = get_dotted_name(expression)[1:]
         self._link(scope.node, target, is_called=is_called and scope.depth < 2, has_arguments=is_called)  # noqa: PLR2004
         external = {*target.external}
         if external & _OWN_MODULE_LOOKUPS or (external & _NAMESPACE_LOOKUPS and not scope.depth):

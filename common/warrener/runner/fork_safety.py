@@ -41,7 +41,7 @@ from warrener.sdk.watching.audit_events import (
     unsubscribe,
     unwatched,
 )
-from warrener.sdk.watching.journal import READ
+from warrener.sdk.watching.write_log import READ
 
 _HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
 """Threads for which nothing waits. They return free memory, and remove the temporary files of dead processes."""

@@ -6,7 +6,7 @@ The ready tasks of a task queue are sorted by level, fair-share tag, deadline, q
 **Critical path.** This is the longest expected path to the end of the task's run (the upward rank of HEFT: Topcuoglu,
 Hariri and Wu, 2002). Favouring it shortens a single run, so it must not decide between runs. It therefore only orders
 tasks with the same queue time. `QueueTimeAssigner` gives tasks the same queue time only if none of them can then
-overtake an older task of another run. `item_chains.py` adjusts the paths of items, so that samples finish early.
+overtake an older task of another run. `item_pipelines.py` adjusts the paths of items, so that samples finish early.
 
 **Starvation.** Ageing raises a task by one level for every `AGEING_INTERVAL` that it has been ready. It adds at most
 `MAX_AGEING_LEVELS`, because all tasks of a long backlog would otherwise reach the top level. `StarvationGuard` ensures

@@ -79,11 +79,11 @@ class _RequiredFields(TypedDict):
     run: str
     """The ID of the run."""
     journal: str
-    """The directory of the chain's journal, or empty if this host lacks it. See `warrener.sdk.watching.journal`."""
+    """The directory of the chain's write log, or empty if this host lacks it. See `warrener.sdk.watching.write_log`."""
     attempt: str
-    """The name of the attempt in the journal."""
+    """The name of the attempt in the write log."""
     writer: str
-    """The name of the call in the journal."""
+    """The name of the call in the write log."""
     is_dynamic: bool
     """Whether a workflow function has called the function."""
 

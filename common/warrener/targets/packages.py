@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from warrener.files.digests import DigestCache, get_signature, is_settled
+from warrener.files.digests import DigestCache, get_stamp, is_settled
 from warrener.fs.safe_io import read_regular_file
 from warrener.targets.programs import CONDA_RECORDS, VENV_CONFIG, hash_file, is_environment
 
@@ -58,7 +58,7 @@ def list_packages(prefix: str, digests: DigestCache, *, with_sources: bool) -> d
         with suppress(OSError):
             stats = directory.stat()
             read = _read_records if is_settled(stats) else _read_records.__wrapped__
-            installed = read(directory, get_signature(stats))
+            installed = read(directory, get_stamp(stats))
             packages |= installed.versions
             for name, sources in installed.sources.items() if with_sources else ():
                 packages[name] += f" (code {_hash_sources(sources, digests)})"
@@ -80,8 +80,8 @@ def _list_system_directories(config: str) -> list[Path]:
 
 
 @lru_cache(maxsize=32)
-def _read_records(directory: Path, _signature: str) -> _Installed:
-    """Read a `site-packages` or `conda-meta` directory. Installing or removing a package changes its signature."""
+def _read_records(directory: Path, _stamp: str) -> _Installed:
+    """Read a `site-packages` or `conda-meta` directory. Installing or removing a package changes its stamp."""
     installed = _Installed({}, {})
     for record in sorted(directory.iterdir()):
         if directory.name == CONDA_RECORDS and record.suffix == ".json":

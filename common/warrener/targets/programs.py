@@ -14,7 +14,7 @@ from functools import lru_cache
 
 from warrener.core.shell_and_paths import find_program
 from warrener.files.base import Program
-from warrener.files.digests import DigestCache, get_signature, is_settled
+from warrener.files.digests import DigestCache, get_stamp, is_settled
 from warrener.fs.safe_io import open_regular_fd
 from warrener.targets.host_checks import get_base_env
 
@@ -62,11 +62,11 @@ def hash_file(path: str, digests: DigestCache) -> str:
     with open_regular_fd(path) as file:
         stats = os.fstat(file)
     compute = _hash_file if is_settled(stats) else _hash_file.__wrapped__
-    return compute(path, get_signature(stats), digests)
+    return compute(path, get_stamp(stats), digests)
 
 
 @lru_cache(maxsize=4096)
-def _hash_file(path: str, _signature: str, digests: DigestCache) -> str:
+def _hash_file(path: str, _stamp: str, digests: DigestCache) -> str:
     with open_regular_fd(path) as file:
         return digests.get_digest(file)
 

@@ -40,7 +40,7 @@ from warrener.files.manifest import (
     iter_stems,
 )
 from warrener.fs.safe_io import open_resolved_fd
-from warrener.sdk.watching.journal import Journal, append_lines
+from warrener.sdk.watching.write_log import WriteLog, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec
 
 
@@ -129,14 +129,14 @@ class SourceVersions:
             return {entry: self._versions.get(entry.source) for entry in sources}
 
     def check_outputs(
-        self, written: Iterable[Entry], present: Iterable[Entry], journal: Journal, directory: Path
+        self, written: Iterable[Entry], present: Iterable[Entry], journal: WriteLog, directory: Path
     ) -> None:
         """Raise `TaskFailedError` if somebody else has edited or deleted an output in the workflow's directory.
 
         Args:
             written: The outputs that are about to be used, as their tasks have written them.
             present: The result of `list_current` for them, with digests.
-            journal: The journal of the run's chain.
+            journal: The write log of the run's chain.
             directory: The workflow's directory.
         """
         digests = {entry.path: entry.digest for entry in present}

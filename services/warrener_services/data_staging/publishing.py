@@ -29,7 +29,7 @@ from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.fs.threads import run_in_thread
-from warrener.sdk.watching.journal import Journal
+from warrener.sdk.watching.write_log import WriteLog
 from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import (
     RESULT_LIST,
@@ -70,7 +70,7 @@ async def publish_to_directory(
             state_dir = directory / STATE_DIR_NAME
             is_writable = os.access(state_dir if state_dir.exists() else directory, os.W_OK)
             project_dir = access.resolve(directory, writing=True) if is_writable else None
-        journal = Journal(str(files.layout.journals_dir / run.run))
+        journal = WriteLog(str(files.layout.journals_dir / run.run))
         versions = SourceVersions(files.layout.sources_dir / run_id)
         versions.check_outputs(written, entries, journal, Path(spec.directory or "/"))
         return Path(os.path.normpath(base / to)), project_dir, entries

@@ -47,7 +47,7 @@ from warrener_services.control_plane.db.rows.configuration import get_setting_va
 from warrener_services.control_plane.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.control_plane.db_startup import migrate_when_available
-from warrener_services.control_plane.events.journal import EventJournal, open_journal
+from warrener_services.control_plane.events.journal import EventJournal, open_write_log
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
@@ -350,7 +350,7 @@ class GatewayContext:
         """
 
         def transact(tx: Transaction) -> T:
-            with open_journal(tx, self.clock.now()) as journal:
+            with open_write_log(tx, self.clock.now()) as journal:
                 return work(journal)
 
         async with self._journal_lock:

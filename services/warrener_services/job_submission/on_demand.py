@@ -225,7 +225,7 @@ class OnDemandExecutor:
             "state_keys": await assignment.get_state_keys(),
             "secrets": [],
             "run": dispatch.run,
-            "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
+            "journal": ProjectWrites(self._stores.site).open_write_log(dispatch.chain_id).directory,
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
             "is_dynamic": True,

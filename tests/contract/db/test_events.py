@@ -29,11 +29,11 @@ from warrener_services.control_plane.db.rows.events import (
 from warrener_services.control_plane.db.rows.run_commands import NewRunCommand
 from warrener_services.control_plane.db.rows.runs import RunExclusionFilter
 from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
-from warrener_services.control_plane.events.journal import EventJournal, open_journal
+from warrener_services.control_plane.events.journal import EventJournal, open_write_log
 
 
 def with_journal(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
-    with open_journal(tx, NOW) as journal:
+    with open_write_log(tx, NOW) as journal:
         return work(journal)
 
 

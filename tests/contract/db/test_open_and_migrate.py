@@ -16,7 +16,7 @@ from tests.support.servers.proxy import FaultyProxy
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError
 from warrener_services.control_plane.db.base import Store, Transaction
 from warrener_services.control_plane.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunChanges
-from warrener_services.control_plane.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
+from warrener_services.control_plane.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlBackend
 from warrener_services.control_plane.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
 from warrener_services.control_plane.db.store import open_store
 from warrener_services.control_plane.db.tables import installation, shards
@@ -101,7 +101,7 @@ async def test_lost_response_times_out_quickly_and_discards_connection(
         try:
             await store.migrate(shards=1)
             await store.apply(poll)
-            assert isinstance(store._database, PostgresqlDriver)
+            assert isinstance(store._database, PostgresqlBackend)
             stored: list[object] = []
             event.listen(store._database._apply_engine.pool, "reset", lambda *_: stored.append(1))
             proxy.cut()

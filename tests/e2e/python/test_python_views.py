@@ -31,7 +31,7 @@ def fit(x, model, rows):
 
 @task(cache=True)
 def list_samples():
-    return ["a", "b"]
+    return sorted("ba")  # A literal name of a file would be an input.
 
 @workflow
 def handles():

@@ -27,7 +27,7 @@ from warrener.workflows.spec.triggers import parse_sources
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
 from warrener_services.control_plane.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
-from warrener_services.control_plane.events.journal import open_journal
+from warrener_services.control_plane.events.journal import open_write_log
 from warrener_services.control_plane.events.workflow_links import link_workflow
 from warrener_services.control_plane.runs.run_admission import build_definition_row
 from warrener_services.gateway.context import GatewayContext
@@ -58,7 +58,7 @@ RAW = ["0", "1", "2"]
 
 def set_up(tx: Transaction, shards: int) -> None:
     """Deploy the triggered workflows, create the event sources, and subscribe to all events."""
-    with open_journal(tx, START_TIME) as journal:
+    with open_write_log(tx, START_TIME) as journal:
         for name, (on, task) in _TRIGGERS.items():
             one = WorkflowDefinition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
             version = WorkflowDeploymentRow(

@@ -17,7 +17,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.membership.factory import open_membership
 from warrener_services.alerts.routing import validate_webhook_url
 from warrener_services.alerts.smtp import parse_server_url
-from warrener_services.control_plane.db.postgresql import PostgresqlDriver
+from warrener_services.control_plane.db.postgresql import PostgresqlBackend
 from warrener_services.control_plane.db.store import open_store, parse_database_url
 
 
@@ -62,7 +62,7 @@ def test_invalid_url_is_rejected_without_leaking_password(read: Callable[[str], 
 
 
 async def test_display_name_of_valid_url_has_no_password() -> None:
-    database = PostgresqlDriver(parse_database_url("postgresql://hare:sesame@db/warrener?sslmode=require"))
+    database = PostgresqlBackend(parse_database_url("postgresql://hare:sesame@db/warrener?sslmode=require"))
     assert database.description == "the database postgresql://hare:***@db/warrener"
     await database.close()
     assert resolve_gateway_address("https://hare:sesame@gateway/", "").display_name == "https://hare:***@gateway/"

@@ -47,7 +47,7 @@ from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.variables import MISSING, Digest, ReadFinder, Variable
 
 IMPORTS_DIR = "imports"
-"""The directory of a journal that has the `ImportValues` of its workflow function."""
+"""The directory of a write log that has the `ImportValues` of its workflow function."""
 _INDEX_FILE = "index"
 _USED_SUFFIX = ".used"
 _COMMAND_LINE_NAMES = frozenset({"argv", "parse_args", "parse_known_args"})

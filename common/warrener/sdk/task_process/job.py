@@ -367,7 +367,7 @@ class FunctionCall:
     def find_callers_imports(self) -> ImportValues | None:
         """Return the values of the caller's import, unless the job is to keep its own."""
         directory = self.decode_hidden_argument(STATE_ARGUMENT).get("imports")
-        if not (directory and self._request["journal"]):  # A job on another host has no journal.
+        if not (directory and self._request["journal"]):  # A job on another host has no write log.
             return None
         from warrener.sdk.caller.state import ImportValues
 

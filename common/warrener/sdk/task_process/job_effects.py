@@ -8,7 +8,10 @@ from typing import Any, NoReturn, cast
 
 from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import CHANGE_EVENTS, DELETED, EMPTIED, EMPTY_TABLE_EVENT, subscribe, unwatched
-from warrener.sdk.watching.journal import (
+from warrener.sdk.watching.packaged_files import PackagedFiles
+from warrener.sdk.watching.side_effects import EffectWatcher, is_in_import, is_inside, select_open
+from warrener.sdk.watching.sqlite_statements import watch_databases
+from warrener.sdk.watching.write_log import (
     APPENDED,
     CREATED,
     IMPORTED,
@@ -18,19 +21,16 @@ from warrener.sdk.watching.journal import (
     RETURNED,
     SPAWNED,
     UPDATED,
-    get_signature,
+    get_stamp,
     is_file,
     iter_tree,
 )
-from warrener.sdk.watching.packaged_files import PackagedFiles
-from warrener.sdk.watching.side_effects import EffectWatcher, is_in_import, is_inside, select_open
-from warrener.sdk.watching.sqlite_statements import watch_databases
 
 JOB_EVENTS = CHANGE_EVENTS | {EMPTY_TABLE_EVENT}
 
 
 class JobEffects(EffectWatcher):
-    """Guards the imports of a job, and then tells the journal what its function writes.
+    """Guards the imports of a job, and then tells the write log what its function writes.
 
     Args:
         request: The description of the job.
@@ -64,7 +64,7 @@ class JobEffects(EffectWatcher):
         """Start watching. Call this once in a process, before its imports."""
         subscribe(JOB_EVENTS, self.receive)
         self._tolerate_directories()
-        if self._journal is not None:
+        if self._write_log is not None:
             has_writes = self._has_writes()
             watch_databases(
                 lambda: has_writes and self._is_importing,
@@ -113,9 +113,9 @@ class JobEffects(EffectWatcher):
             self._note(path, use)
 
     def _note(self, path: str, use: str) -> None:
-        if self._journal is not None and self._project and (path, use) not in self._noted:
+        if self._write_log is not None and self._project and (path, use) not in self._noted:
             self._noted.add((path, use))
-            self._journal.note_one(self._request["attempt"], self._request["writer"], path, use)
+            self._write_log.note_one(self._request["attempt"], self._request["writer"], path, use)
 
     def _guard(self, path: str, use: str) -> None:
         self.has_import_effects |= use in (REPLACED, DELETED, UPDATED, SPAWNED)
@@ -174,14 +174,16 @@ class WorkerCallEffects(JobEffects):
 
     def end_call(self) -> None:
         """Record what the call has read and changed, however it has ended."""
-        if self._journal is not None:
+        if self._write_log is not None:
             with unwatched():
-                written = self._journal.close(self._request["attempt"], self._request["writer"]) if self._noted else {}
+                written = (
+                    self._write_log.close(self._request["attempt"], self._request["writer"]) if self._noted else {}
+                )
                 read = {path: one for path, one in self._read.items() if written.get(path, RETURNED) == RETURNED}
-                self._journal.add_reads(self._request["writer"], read)
+                self._write_log.add_reads(self._request["writer"], read)
 
     def _handle(self, path: str, use: str) -> None:
         is_input = use in (READ, NAMED) and not self._is_importing and is_inside(path, self._project)
-        if is_input and path not in self._read and is_file(signature := get_signature(path)):
-            self._read[path] = signature
+        if is_input and path not in self._read and is_file(stamp := get_stamp(path)):
+            self._read[path] = stamp
         super()._handle(path, use)

@@ -113,7 +113,7 @@ class _Call(FunctionCall, ServedCall):
 
     def end(self) -> None:
         self.effects.check_packaged_files(has_run=True)
-        with suppress(OSError):  # The journal then says that its files may still be changing.
+        with suppress(OSError):  # The write log then says that its files may still be changing.
             self.effects.end_call()
 
 

@@ -16,9 +16,9 @@ from functools import update_wrapper
 from types import FrameType
 from typing import Any
 
-from warrener.sdk.watching.journal import APPENDED, CREATED, READ, REPLACED, SPAWNED, UPDATED
+from warrener.sdk.watching.write_log import APPENDED, CREATED, READ, REPLACED, SPAWNED, UPDATED
 
-# The uses that the journal does not tell apart. It has the first two as `REPLACED`.
+# The uses that the write log does not tell apart. It has the first two as `REPLACED`.
 DELETED = "deleted"
 EMPTIED = "emptied"
 LISTED = "listed"
@@ -51,7 +51,7 @@ class Access:
         event: The name of the audit event.
         name: The path or the pattern as the code has given it. It is empty for a process or a connection.
         path: The absolute form of `name`.
-        use: One of the uses of this module or of `warrener.sdk.watching.journal`.
+        use: One of the uses of this module or of `warrener.sdk.watching.write_log`.
         reads: Whether the code can learn the present content of the file.
         writes: Whether it is known to give the file a content.
         is_certain: False if `name` may be relative to a descriptor, which the event of `os.open` leaves out.

@@ -29,7 +29,16 @@ from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching import code_graph
 from warrener.sdk.watching.audit_events import is_watched, replace_function, unwatched
 from warrener.sdk.watching.code_graph import CodeGraph, Node
-from warrener.sdk.watching.journal import CREATED, READ, SPAWNED, STILL_OPEN, UPDATED, Journal, append_lines, read_lines
+from warrener.sdk.watching.write_log import (
+    CREATED,
+    READ,
+    SPAWNED,
+    STILL_OPEN,
+    UPDATED,
+    WriteLog,
+    append_lines,
+    read_lines,
+)
 
 GRAPH_FILE = ".graph.json"
 """The file of a code package with its `CodeGraph`. Packages of version 0.3 have none."""
@@ -175,7 +184,7 @@ class PackagedFiles:
             self._compare(node)
 
     def note_use(self, path: str, use: str, is_importing: Callable[[], bool]) -> None:
-        """Handle a use from `warrener.sdk.watching.journal` that Python is about to make of a path."""
+        """Handle a use from `warrener.sdk.watching.write_log` that Python is about to make of a path."""
         if use == SPAWNED:
             self._has_spawned = True
         elif os.path.basename(path) in self._basenames and (node := self._by_path.get(path := os.path.realpath(path))):
@@ -225,11 +234,11 @@ class PackagedFiles:
 
     def _find_own(self, node: Node) -> bool:
         """Return whether a job with the same code has written a file, or is writing it."""
-        writes = Journal(self._request["journal"]).load().by_path if self._request["journal"] else {}
-        signatures = [write.signature for write in writes.get(self._copies.locate(node), ())]
-        if self._is_recorded(node) or any(signature != STILL_OPEN for signature in signatures):
+        writes = WriteLog(self._request["journal"]).load().by_path if self._request["journal"] else {}
+        stamps = [write.stamp for write in writes.get(self._copies.locate(node), ())]
+        if self._is_recorded(node) or any(stamp != STILL_OPEN for stamp in stamps):
             self._adopt(node)
-        elif signatures:  # A call that has connected to a database may only be reading it, so nothing is recorded.
+        elif stamps:  # A call that has connected to a database may only be reading it, so nothing is recorded.
             self._own.add(node.file)
         return node.file in self._own
 

@@ -2,7 +2,7 @@
 
 Warrener executes two kinds of code more than once: the top level of a module, in every job, and the workflow function,
 in a replay or a linked run. Python's audit events announce what that code is about to do, and
-`warrener.sdk.watching.journal` says who has made the files.
+`warrener.sdk.watching.write_log` says who has made the files.
 
     the code                         when it is about to destroy what a call has made
     a module's top level in a job    the job fails, and names the line
@@ -25,7 +25,8 @@ from typing import Any, NoReturn
 
 from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import DELETED, LISTED, Access, replace_function, unwatched
-from warrener.sdk.watching.journal import (
+from warrener.sdk.watching.packaged_files import PackagedFiles
+from warrener.sdk.watching.write_log import (
     CALLS_FILE,
     CREATED,
     FUNCTION,
@@ -34,15 +35,14 @@ from warrener.sdk.watching.journal import (
     REPLACED,
     RETURNED,
     SPAWNED,
-    Journal,
     Write,
+    WriteLog,
     Writes,
     exists,
-    get_signature,
+    get_stamp,
     is_file,
     iter_tree,
 )
-from warrener.sdk.watching.packaged_files import PackagedFiles
 
 TESTED = "tested"
 """The use of a path whose existence the code has asked about."""
@@ -66,7 +66,7 @@ class EffectWatcher:
     def __init__(self, request: JobRequest, locate_caller: Callable[[], str]) -> None:
         self._request = request
         self._locate_caller = locate_caller
-        self._journal = Journal(request["journal"]) if request["journal"] else None
+        self._write_log = WriteLog(request["journal"]) if request["journal"] else None
         self._project = "" if request["is_private"] else os.getcwd()
         installed = (path for path in (sys.prefix, sys.base_prefix) if not is_inside(self._project, path))
         own = (request["site"], request["code"], *([os.getcwd()] if request["is_private"] else ()))
@@ -141,7 +141,7 @@ class EffectWatcher:
 
     def _has_writes(self) -> bool:
         with suppress(OSError):
-            return self._journal is not None and os.listdir(self._journal.directory) != [CALLS_FILE]
+            return self._write_log is not None and os.listdir(self._write_log.directory) != [CALLS_FILE]
         return False
 
     def _is_own_directory(self, path: str) -> bool:  # noqa: ARG002
@@ -165,17 +165,17 @@ class EffectWatcher:
         os.supports_dir_fd.add(replace_function(os, "mkdir", create_directory))
 
     def _load(self) -> Writes:
-        return self._journal.load() if self._journal else Writes({})
+        return self._write_log.load() if self._write_log else Writes({})
 
-    def _add(self, path: str, use: str, signature: Any, writer: str = FUNCTION) -> None:
-        if self._journal is not None:
-            self._journal.add([(path, Write(writer, use, signature))])
+    def _add(self, path: str, use: str, stamp: Any, writer: str = FUNCTION) -> None:
+        if self._write_log is not None:
+            self._write_log.add([(path, Write(writer, use, stamp))])
 
     def _list_victims(self, path: str, use: str) -> list[str]:
         """Return the files of other processes that a use of a path would destroy."""
         if use not in (REPLACED, DELETED):
             return []
-        return [one for one in iter_tree(path) if one not in self._written and is_file(get_signature(one))]
+        return [one for one in iter_tree(path) if one not in self._written and is_file(get_stamp(one))]
 
     def _describe(self, path: str) -> str:
         return path.removeprefix(f"{self._project}/") if self._project else path
@@ -200,7 +200,7 @@ def select_open(paths: set[str]) -> set[str]:
     for name in os.listdir("/dev/fd") if paths else ():
         with suppress(OSError):
             inodes.add(os.fstat(int(name)).st_ino)
-    return {path for path in paths if is_file(signature := get_signature(path)) and signature[0] in inodes}
+    return {path for path in paths if is_file(stamp := get_stamp(path)) and stamp[0] in inodes}
 
 
 def is_inside(path: str, directory: str) -> bool:

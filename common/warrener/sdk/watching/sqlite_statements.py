@@ -18,7 +18,7 @@ from warrener.sdk.watching.audit_events import (
     replace_function,
     unwatched,
 )
-from warrener.sdk.watching.journal import UPDATED
+from warrener.sdk.watching.write_log import UPDATED
 
 _EMPTY_TABLE_PATTERN = r"(?:\s|--.*\n|/\*[^*]*\*/)*(?i:drop\s+table\b|delete\s+from\s+[^\s;]+\s*(?:;|$))"
 _FACTORY_POSITION = 4

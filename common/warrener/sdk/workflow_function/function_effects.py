@@ -22,7 +22,9 @@ from warrener.sdk.watching.audit_events import (
     subscribe,
     unwatched,
 )
-from warrener.sdk.watching.journal import (
+from warrener.sdk.watching.side_effects import TESTED, UNKNOWN_CALL, EffectWatcher, select_open
+from warrener.sdk.watching.sqlite_statements import watch_databases
+from warrener.sdk.watching.write_log import (
     APPENDED,
     CREATED,
     FUNCTION,
@@ -34,12 +36,10 @@ from warrener.sdk.watching.journal import (
     UPDATED,
     Writes,
     append_lines,
-    get_signature,
+    get_stamp,
     is_file,
     read_lines,
 )
-from warrener.sdk.watching.side_effects import TESTED, UNKNOWN_CALL, EffectWatcher, select_open
-from warrener.sdk.watching.sqlite_statements import watch_databases
 from warrener.sdk.workflow_function.unseen_effects import UnseenEffects
 
 _REPLAY_ADVICE = "move this line into a task, or continue with `warrener rerun`"
@@ -72,7 +72,7 @@ class FunctionEffects(EffectWatcher):
         self._earlier = {(use, path): state for use, path, state in recorded}
         """What the earlier processes of this run have found when they first looked at each path."""
         self._observed: dict[tuple[str, str], Any] = {}
-        self._signatures: dict[str, Any] = {}
+        self._stamps: dict[str, Any] = {}
         """How the function has left the files that it has written in this process."""
         self._open: set[str] = set()
         self._has_effects = False
@@ -112,8 +112,8 @@ class FunctionEffects(EffectWatcher):
         with unwatched():
             for path in self._open - select_open(self._open):
                 self._open.remove(path)
-                self._signatures[path] = get_signature(path)
-                self._add(path, REPLACED, self._signatures[path])
+                self._stamps[path] = get_stamp(path)
+                self._add(path, REPLACED, self._stamps[path])
 
     def note_existence_test(self, path: str) -> None:
         """Record that the user's code asks whether a path exists, for which Python has no audit event."""
@@ -148,7 +148,7 @@ class FunctionEffects(EffectWatcher):
             self._must_look_for_undone = False
             with unwatched():
                 writes = self._load()
-                self._undone.update(self._journal.find_outdated_readers(writes) if self._journal else {})
+                self._undone.update(self._write_log.find_outdated_readers(writes) if self._write_log else {})
                 self._undone.update(writes.find_undone_calls(self._intact_at_spawn or ()))
         return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
 
@@ -206,7 +206,7 @@ class FunctionEffects(EffectWatcher):
             append_lines(self._observations_file, [[use, path, state]])
 
     def _handle_write(self, path: str, use: str) -> None:
-        now = get_signature(path)
+        now = get_stamp(path)
         if (use == CREATED and now is not None) or (use == DELETED and now is None):
             return
         if self._is_importing and use in (APPENDED, UPDATED):  # Every job opens this log or database too.
@@ -214,7 +214,7 @@ class FunctionEffects(EffectWatcher):
         is_repeated = path in self._read_own and (self.is_replaying or not self._found_own[path])
         if is_repeated and use in (REPLACED, APPENDED, UPDATED):
             self._refuse_replay(f"would update {self._describe(path)} after reading what it wrote when it first ran")
-        if path not in self._open and self._signatures.get(path, now) != now:  # A child process of a call may have.
+        if path not in self._open and self._stamps.get(path, now) != now:  # A child process of a call may have.
             self._add(path, REPLACED, now, UNKNOWN_CALL)
             self._written.discard(path)
         if use == UPDATED:
@@ -260,10 +260,10 @@ class FunctionEffects(EffectWatcher):
 
     def _is_own(self, path: str, writes: Writes) -> bool:
         """Return whether only the function or a top level has written a path."""
-        if path not in writes.by_path or (is_file(get_signature(path)) and writes.list_calls(path)):
+        if path not in writes.by_path or (is_file(get_stamp(path)) and writes.list_calls(path)):
             return False
         own = [write for write in writes.by_path[path] if write.writer == FUNCTION]
-        return bool(own) and (own[-1].use == IMPORTED or own[-1].signature in (STILL_OPEN, get_signature(path)))
+        return bool(own) and (own[-1].use == IMPORTED or own[-1].stamp in (STILL_OPEN, get_stamp(path)))
 
     def _is_own_directory(self, path: str) -> bool:
         return self._is_own(path, self._load())
@@ -282,7 +282,7 @@ def _observe(path: str, use: str) -> Any:
         import hashlib
 
         return hashlib.sha256(repr(sorted(glob.glob(path, recursive=True))).encode()).hexdigest()
-    signature = get_signature(path)
-    if use == TESTED or signature is None:
-        return signature is not None
-    return signature[1:]  # A restored or delivered copy has another inode.
+    stamp = get_stamp(path)
+    if use == TESTED or stamp is None:
+        return stamp is not None
+    return stamp[1:]  # A restored or delivered copy has another inode.

@@ -5,7 +5,7 @@ patterns by their use:
 
     read      inputs
     pass      inputs, unless the call's previous execution has written them; only a cached call has this entry
-    write     no inputs; the journal records what the call does to them
+    write     no inputs; the write log records what the call does to them
     update    the same, for databases
 
 One that ends with `/` may be a directory. What may come from a password is listed only if it exists as a file.

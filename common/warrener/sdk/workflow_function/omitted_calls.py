@@ -4,7 +4,7 @@ A call's signature covers the calls that the function has awaited, because it ma
 function that skips existing files, or lists an inbox that its calls empty, omits calls because they have succeeded.
 Their side effects are still there, so the later calls must not be repeated.
 
-Each run therefore logs its calls in its chain's journal, with a key for the call alone and the line that makes it. A
+Each run therefore logs its calls in its chain's write log, with a key for the call alone and the line that makes it. A
 linked run gives a call the signature that an earlier run had for that key, as long as it has made no new call itself,
 and the files of the omitted calls are intact.
 """
@@ -19,8 +19,8 @@ from collections.abc import Callable
 from typing import Any
 
 from warrener.sdk.job_protocol import JobRequest
-from warrener.sdk.watching.journal import CALLS_FILE, read_lines
 from warrener.sdk.watching.side_effects import is_user_code
+from warrener.sdk.watching.write_log import CALLS_FILE, read_lines
 
 
 class _EarlierRun:

@@ -19,7 +19,6 @@ from warrener.sdk.code_references import unwrap
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.watching.code_graph import CodeGraph
-from warrener.sdk.watching.journal import exists
 from warrener.sdk.watching.path_marks import (
     ANY_MARK,
     CALL,
@@ -35,6 +34,7 @@ from warrener.sdk.watching.path_marks import (
     WRITE,
     strip_database_url,
 )
+from warrener.sdk.watching.write_log import exists
 
 _VALUE = re.compile(f"(?:{PARAMETER.pattern}|{VARIABLE.pattern})((?:\6[^\2-\7]*\7)*)(?!\6)")
 """A parameter or a variable with all of its steps, once these have no further marks."""

@@ -5,8 +5,8 @@ Direct calls are not claimed, so no other service would know which of them were 
 written to the table before it starts, and cleared when it ends.
 
 Writing an entry takes about two microseconds, and is never synced. Entries may be lost if the host crashes, but no task
-is to blame for such a crash. The table is separate from the worker's journal, because an entry must be cleared even on
-a full disk, and the event loop must not wait for a sync.
+is to blame for such a crash. The table is separate from the worker's record file, because an entry must be cleared even
+on a full disk, and the event loop must not wait for a sync.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A report is stored before it is first sent, and deleted when its receipt arrives. A finished attempt therefore survives
 a broker outage, a lost queue and a restart of the worker. The reports, the instance tokens and the slot limit are
-entries of one journal, which `journal.py` describes.
+entries of one record file, which `record_file.py` describes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptReport, LogChunk
 from warrener.model.ids import AttemptRef, InstanceId
-from warrener.worker.persistence.journal import Journal
+from warrener.worker.persistence.record_file import RecordFile
 from warrener.worker.persistence.running_attempts import SliceableByteBuffer, open_attempt_table
 
 JOURNAL_FILE = "journal"
@@ -55,7 +55,7 @@ class WorkerStorage:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._journal = Journal(directory / JOURNAL_FILE)
+        self._file = RecordFile(directory / JOURNAL_FILE)
 
     async def load(self) -> Sequence[SpooledReport]:
         """Return all stored reports."""
@@ -96,7 +96,7 @@ class WorkerStorage:
 
     async def _read(self, prefix: str, model: type[ModelT]) -> list[ModelT]:
         found = []
-        for key, value in (await asyncio.to_thread(self._journal.read)).items():
+        for key, value in (await asyncio.to_thread(self._file.read)).items():
             if key.startswith(prefix):
                 try:
                     found.append(model.model_validate_json(value))
@@ -111,4 +111,4 @@ class WorkerStorage:
             for key, model in models.items()
         }
         if changes:
-            await asyncio.to_thread(self._journal.write, changes, sync=sync)
+            await asyncio.to_thread(self._file.write, changes, sync=sync)

@@ -1,4 +1,4 @@
-"""The PostgreSQL driver, which uses SQLAlchemy Core over asyncpg.
+"""The PostgreSQL backend, which uses SQLAlchemy Core over asyncpg.
 
 With a synchronous standby, a commit that times out or is interrupted becomes visible on the primary although the
 standby may lack it. A retry then finds its own rows and writes nothing, and PostgreSQL waits for the standby only in
@@ -19,9 +19,9 @@ from sqlalchemy.exc import DisconnectionError
 
 from warrener.fs.threads import await_uninterruptibly
 from warrener.plugins import require_extra
+from warrener_services.control_plane.db.backend import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener_services.control_plane.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
 from warrener_services.control_plane.db.changes import ChangeSet
-from warrener_services.control_plane.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener_services.control_plane.db.migrations import get_application_name
 
 if TYPE_CHECKING:
@@ -64,8 +64,8 @@ def _defer_connection(connection: Connection, previous: PendingDatabaseWrite | N
     return connection if previous is None else cast("Connection", _WriteOrderingConnection(connection, previous))
 
 
-class PostgresqlDriver:
-    """A `DatabaseDriver` for PostgreSQL, with a separate connection pool for `apply`. It takes one URL per host."""
+class PostgresqlBackend:
+    """A `DatabaseBackend` for PostgreSQL, with a separate connection pool for `apply`. It takes one URL per host."""
 
     def __init__(self, servers: Sequence[URL], *, connections: int = 4) -> None:
         require_extra("postgresql", "PostgreSQL", "asyncpg", "greenlet")

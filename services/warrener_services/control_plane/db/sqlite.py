@@ -1,4 +1,4 @@
-"""The SQLite driver, and snapshots of a database file.
+"""The SQLite backend, and snapshots of a database file.
 
 If the file is deleted or replaced while it is open, all further changes would be lost. `DatabaseFileGuard` detects
 this.
@@ -24,15 +24,15 @@ from sqlalchemy.util import LRUCache
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener.fs.threads import await_uninterruptibly
-from warrener_services.control_plane.db.base import Transaction
-from warrener_services.control_plane.db.change_writer import execute_on_sqlite
-from warrener_services.control_plane.db.driver import (
+from warrener_services.control_plane.db.backend import (
     ChangeProducer,
-    DatabaseDriver,
+    DatabaseBackend,
     PendingDatabaseWrite,
     T,
     TransactionMode,
 )
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.change_writer import execute_on_sqlite
 
 _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
@@ -131,8 +131,8 @@ def _get_writer_thread(path: Path) -> ThreadPoolExecutor:
     return _writers.setdefault((os.getpid(), path.resolve()), unused)
 
 
-class SqliteDriver:
-    """A `DatabaseDriver` for an SQLite file in WAL mode, with an fsync on every commit.
+class SqliteBackend:
+    """A `DatabaseBackend` for an SQLite file in WAL mode, with an fsync on every commit.
 
     It uses one thread for writing and another for reading. Each keeps its connection until a transaction fails.
     """
@@ -267,7 +267,7 @@ def _run_in_transaction(connection: Connection, work: Callable[[Connection], T],
             raise
 
 
-async def _apply_after(database: DatabaseDriver, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
+async def _apply_after(database: DatabaseBackend, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
     """Wait for the previous write, then run `read` and write its changes in one transaction."""
     if previous is not None:
         await previous.wait()

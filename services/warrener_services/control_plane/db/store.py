@@ -35,12 +35,12 @@ from warrener.core.errors import (
 )
 from warrener.formats.redaction import has_unescaped_at_sign, split_host_list
 from warrener_services.control_plane.db import migrations
+from warrener_services.control_plane.db.backend import DatabaseBackend, PendingDatabaseWrite, T, TransactionMode
 from warrener_services.control_plane.db.base import BackupRestoreRecord, InstallationInfo, Transaction
 from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.control_plane.db.commit_events import CommitTopic, announce_commit, list_topics
-from warrener_services.control_plane.db.driver import DatabaseDriver, PendingDatabaseWrite, T, TransactionMode
-from warrener_services.control_plane.db.postgresql import PostgresqlDriver
-from warrener_services.control_plane.db.sqlite import SqliteDriver, raise_if_corrupt
+from warrener_services.control_plane.db.postgresql import PostgresqlBackend
+from warrener_services.control_plane.db.sqlite import SqliteBackend, raise_if_corrupt
 from warrener_services.control_plane.db.tables import installation, restore_points, shards
 
 log = structlog.get_logger(__name__)
@@ -106,9 +106,9 @@ def _resolve_system_certificates(url: URL) -> URL:
 
 
 class SqlStore(AsyncCloseable):
-    """The implementation of `Store` on top of a `DatabaseDriver`. See `open_store` for `is_public`."""
+    """The implementation of `Store` on top of a `DatabaseBackend`. See `open_store` for `is_public`."""
 
-    def __init__(self, database: DatabaseDriver, *, is_public: bool = False) -> None:
+    def __init__(self, database: DatabaseBackend, *, is_public: bool = False) -> None:
         self._database = database
         self._is_public = is_public
         self._log_after_s = 0.0
@@ -166,7 +166,7 @@ class SqlStore(AsyncCloseable):
 
     async def find_primary(self) -> URL:
         """Return the URL of the primary server, for PostgreSQL's client programs. The store must not use SQLite."""
-        assert isinstance(self._database, PostgresqlDriver)
+        assert isinstance(self._database, PostgresqlBackend)
         return await self._translate_errors(self._database.find_primary())
 
     async def close(self) -> None:
@@ -200,8 +200,8 @@ def open_store(url: str, *, is_public: bool = False) -> SqlStore:
     servers = parse_database_url(url)
     if servers[0].get_backend_name() == "sqlite":
         path = Path(servers[0].database or "")
-        return SqlStore(SqliteDriver(path))
-    return SqlStore(PostgresqlDriver(servers), is_public=is_public)
+        return SqlStore(SqliteBackend(path))
+    return SqlStore(PostgresqlBackend(servers), is_public=is_public)
 
 
 def _read_database_time(connection: Connection) -> datetime:

@@ -98,7 +98,7 @@ class EventJournal:
 
 
 @contextmanager
-def open_journal(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[EventJournal]:
+def open_write_log(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[EventJournal]:
     """Lock the journal, and flush it when the block succeeds. The lock is held until the transaction ends."""
     journal = EventJournal(tx, now, cpu_clock)
     yield journal

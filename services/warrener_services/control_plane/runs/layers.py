@@ -13,7 +13,7 @@ from warrener.model.ids import RunId, TaskRef
 from warrener.model.task_states import TaskFlag, TaskRole, TaskState
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, EdgeCondition
 from warrener.workflows.planning.map_items import MapItem, list_links, parse_item_chunk
-from warrener_services.control_plane.rules.item_chains import ChainStep, GraphTask, find_chain_steps
+from warrener_services.control_plane.rules.item_pipelines import GraphTask, PipelineStep, find_pipeline_steps
 
 if TYPE_CHECKING:
     from warrener_services.control_plane.db.base import Transaction
@@ -83,9 +83,9 @@ class DependencyGraph:
         return graph
 
     @cached_property
-    def chain_steps(self) -> Mapping[int, ChainStep]:
-        """The maps that belong to a chain, if the graph was built from rows."""
-        return find_chain_steps(self._ordered_tasks, self.needs)
+    def pipeline_steps(self) -> Mapping[int, PipelineStep]:
+        """The maps that belong to a pipeline, if the graph was built from rows."""
+        return find_pipeline_steps(self._ordered_tasks, self.needs)
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""

@@ -53,7 +53,7 @@ from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.model.package_changes import PACKAGES_PART
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.model.trace_ids import TRACEPARENT_VARIABLE
-from warrener.sdk.watching.journal import Writes
+from warrener.sdk.watching.write_log import Writes
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
@@ -515,7 +515,7 @@ class InputExaminer:
         if query.chain is None:
             return Writes({})
         if query.chain not in batch.writes:
-            writes = await run_in_thread(self._files.writes.open_journal(query.chain).load)
+            writes = await run_in_thread(self._files.writes.open_write_log(query.chain).load)
             batch.writes[query.chain] = writes.without_results_of(batch.dispatch.run) if query.is_linked else writes
         return batch.writes[query.chain]
 
@@ -590,7 +590,7 @@ class InputExaminer:
         fix_versions = None
         if batch.versions is not None and given is None:
             is_private = project_dir is None
-            journal = self._files.writes.open_journal(batch.dispatch.chain_id)
+            journal = self._files.writes.open_write_log(batch.dispatch.chain_id)
             patterns = [*spec.inputs, *(entry.path for entry in inputs.entries if is_private and entry.task != NO_TASK)]
             written = [entry for pattern in {*patterns} for entry in upstream.select(pattern) if entry.is_in_project]
             batch.versions.check_outputs(written, inputs.entries, journal, Path(spec.directory or "/"))

@@ -402,7 +402,7 @@ class JobFiles(JobStorage):
             )
 
     async def record_writes(self, dispatch: Dispatch, spec: JobSpec, directory: PurePath) -> dict[str, str]:
-        """Record what a job that has ended in a directory has changed, if that is the project. See `Journal.close`."""
+        """Record what a job that has ended in a directory has changed, if that is the project. See `WriteLog.close`."""
         if not self.host.is_local or directory == get_job_dir(self.host.site, dispatch.ref, spec.inputs):
             return {}
         versions = self.open_versions(dispatch)

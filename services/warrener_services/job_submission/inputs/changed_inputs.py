@@ -5,7 +5,7 @@ can write to it, then its deletion and any change while the job ran are attribut
 would repeat such a job every time. Declared inputs, scripts, and the files of a private directory always count.
 
 What a later job of the same chain of runs has written in the project is no change either; see
-`warrener.sdk.watching.journal`.
+`warrener.sdk.watching.write_log`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, drop_volatile
-from warrener.sdk.watching.journal import Writes
+from warrener.sdk.watching.write_log import Writes
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 

@@ -170,7 +170,7 @@ class FunctionJobs:
     def _get_journal_dir(self, dispatch: Dispatch) -> str:
         """Return the directory of a job's journal, or nothing if the job cannot reach the site."""
         is_reachable = self._files.host.is_local and self._files.sandbox is None and not dispatch.is_confined
-        return self._files.writes.open_journal(dispatch.chain_id).directory if is_reachable else ""
+        return self._files.writes.open_write_log(dispatch.chain_id).directory if is_reachable else ""
 
     async def choose_preload(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Preload | None:
         """Return the `preload` of a job with installed code, or None if it needs a new interpreter."""

@@ -1,4 +1,6 @@
-"""The worker's side of the journal, which records what jobs write in the project. See `warrener.sdk.watching.journal`.
+"""The worker's side of the write log, which records what jobs write in the project.
+
+See `warrener.sdk.watching.write_log`.
 
 A cached function also has a record of the files that it has *left*. Its result is a hit only while the paths that it
 has returned or written are unchanged; a log to which it has appended only has to exist. The record says which paths to
@@ -24,26 +26,26 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import drop_encryption, get_named_files
-from warrener.sdk.watching.journal import (
+from warrener.sdk.watching.path_marks import PASS, UPDATE, WRITE
+from warrener.sdk.watching.write_log import (
     APPENDED,
     CREATED,
     NAMED,
     REPLACED,
     RETURNED,
     UPDATED,
-    Journal,
     Period,
+    WriteLog,
     Writes,
-    get_signature,
+    get_stamp,
     iter_tree,
 )
-from warrener.sdk.watching.path_marks import PASS, UPDATE, WRITE
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.inputs.changed_inputs import is_script
 
 
 def get_writer(dispatch: Dispatch) -> str:
-    """Return the name under which the journal knows an attempt's task in every run of its chain."""
+    """Return the name under which the write log knows an attempt's task in every run of its chain."""
     return dispatch.call_signature or dispatch.task_name
 
 
@@ -53,9 +55,9 @@ class ProjectWrites:
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
 
-    def open_journal(self, chain: str) -> Journal:
-        """Return the journal of the chain that starts with a run."""
-        return Journal(str((self._site.journals_dir / chain).absolute()))
+    def open_write_log(self, chain: str) -> WriteLog:
+        """Return the write log of the chain that starts with a run."""
+        return WriteLog(str((self._site.journals_dir / chain).absolute()))
 
     def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Iterable[Entry]) -> None:
         """Note the inputs that a job is allowed to change, and the other files that its code names."""
@@ -69,7 +71,7 @@ class ProjectWrites:
             is_file = os.path.isfile(path) or not (os.path.isdir(path) or re.search(r"[*?[]", path))  # noqa: PTH112, PTH113
             (paths if is_file else patterns).append(path)
         paths += filter(os.path.isfile, self.list_left(spec))
-        journal = self.open_journal(dispatch.chain_id)
+        journal = self.open_write_log(dispatch.chain_id)
         journal.note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
         journal.note_patterns(dispatch.ref.file_name, get_writer(dispatch), patterns)
 
@@ -78,8 +80,8 @@ class ProjectWrites:
         return self._load_left(spec) if PASS in get_named_files(spec.kwargs) else ()
 
     def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
-        """Record what a job has changed, however it has ended. Return the result of `Journal.close`."""
-        journal = self.open_journal(dispatch.chain_id)
+        """Record what a job has changed, however it has ended. Return the result of `WriteLog.close`."""
+        journal = self.open_write_log(dispatch.chain_id)
         databases = [os.path.realpath(directory / name) for name in get_named_files(spec.kwargs).get(UPDATE, ())]
         journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
         periods = journal.list_periods(dispatch.ref.file_name) if dispatch.is_cached else ()
@@ -145,10 +147,10 @@ def _iter_changed(period: Period) -> Iterator[str]:
 
 def _digest_left(left: Mapping[str, str], outputs_digest: str) -> str:
     states: dict[str, Json] = {
-        path: os.path.lexists(path) if use == APPENDED else get_signature(path) for path, use in left.items()
+        path: os.path.lexists(path) if use == APPENDED else get_stamp(path) for path, use in left.items()
     }
     for path in (path for path, use in left.items() if use == RETURNED):
-        states |= {entry: get_signature(entry) for entry in iter_tree(path)}
+        states |= {entry: get_stamp(entry) for entry in iter_tree(path)}
     return _hash([outputs_digest, states]) if left else ""
 
 

@@ -36,7 +36,7 @@ from warrener_services.control_plane.events.journal import (
     append_subscription_events,
     delete_expired_entries,
     delete_expired_results,
-    open_journal,
+    open_write_log,
 )
 from warrener_services.control_plane.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener_services.control_plane.events.topics import EVENT_WAIT_TYPES
@@ -276,7 +276,7 @@ class EventProcessor:
 
     async def _run_transaction(self, func: Callable[[EventJournal], None]) -> None:
         def transaction(tx: Transaction) -> set[int]:
-            with open_journal(tx, self._now(), self._cpu_clock) as journal:
+            with open_write_log(tx, self._now(), self._cpu_clock) as journal:
                 func(journal)
             return journal.shards_to_wake
 

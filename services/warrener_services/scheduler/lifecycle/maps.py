@@ -66,7 +66,7 @@ from warrener.workflows.templates.filters import TemplateError
 from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
-from warrener_services.control_plane.rules.item_chains import ChainStep, is_in_tail
+from warrener_services.control_plane.rules.item_pipelines import PipelineStep, is_in_tail
 from warrener_services.control_plane.rules.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
@@ -74,7 +74,7 @@ from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
 from warrener_services.scheduler.lifecycle.files.linked_items import load_linked_items
-from warrener_services.scheduler.lifecycle.reuse.forecasts import forecast_items, preload_forecasts, reuse_forecast
+from warrener_services.scheduler.lifecycle.reuse.prechecks import precheck_items, preload_prechecks, reuse_precheck
 from warrener_services.scheduler.lifecycle.waits import succeed_task
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
@@ -95,7 +95,7 @@ _MAX_BUILD_STEPS = 100_000
 """The maximum number of those steps for one map in one tick."""
 _LOOKUP_WINDOW = 200
 """When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
-_FORECAST_ITEMS = 200
+_PRECHECK_ITEMS = 200
 """The number of items that are looked up together before they are added."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
@@ -240,7 +240,7 @@ def _end_if_upstream_empty(tick: Tick, row: TaskRow, links: Sequence[ItemLink]) 
 
 
 def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
-    """Mark a map as `upstream_failed`, with a message that names the first failed map in the chain."""
+    """Mark a map as `upstream_failed`, with a message that names the first failed map upstream."""
     first = followed.message if followed.state is TaskState.UPSTREAM_FAILED else None
     tick.transition(row, TaskTransition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
 
@@ -320,7 +320,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if active_map.awaited_helpers:
         return
     next_n = active_map.row.first + active_map.row.created
-    preload_forecasts(tick, run.id, range(next_n, next_n + _FORECAST_ITEMS))
+    preload_prechecks(tick, run.id, range(next_n, next_n + _PRECHECK_ITEMS))
     if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
         return
     is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
@@ -371,9 +371,12 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
-        if active_map.forecast_count <= row.created:
-            _forecast(
-                tick, active_map, template, [(item, ()) for item in _list_next_items(tick, active_map, _FORECAST_ITEMS)]
+        if active_map.precheck_count <= row.created:
+            _precheck(
+                tick,
+                active_map,
+                template,
+                [(item, ()) for item in _list_next_items(tick, active_map, _PRECHECK_ITEMS)],
             )
         if active_map.awaited_helpers:
             break
@@ -407,8 +410,8 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     maps = {link.n: found for link in links if link.is_map and (found := tick.maps.get_row(TaskRef(run.id, link.n)))}
     startable = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]]()
     edges = 0
-    forecast_left = max(0, active_map.forecast_count - row.created)
-    for item in _list_next_items(tick, active_map, min(_FORECAST_ITEMS, forecast_left or _FORECAST_ITEMS)):
+    precheck_left = max(0, active_map.precheck_count - row.created)
+    for item in _list_next_items(tick, active_map, min(_PRECHECK_ITEMS, precheck_left or _PRECHECK_ITEMS)):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
             link.n not in maps or max(of) >= maps[link.n].created for link, of in needs
@@ -426,8 +429,8 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     for item, upstream_items in upstream:
         if tick.is_full or (started and not tick.cpu.allows(run)):
             break
-        if active_map.forecast_count <= row.created:
-            _forecast(tick, active_map, template, upstream[started : started + _FORECAST_ITEMS])
+        if active_map.precheck_count <= row.created:
+            _precheck(tick, active_map, template, upstream[started : started + _PRECHECK_ITEMS])
         if active_map.awaited_helpers:
             break
         _start_linked_item(tick, active_map, template, item, upstream_items)
@@ -442,21 +445,21 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     return not startable and not any(upstream.is_open for upstream in maps.values())
 
 
-def _forecast(
+def _precheck(
     tick: Tick, active_map: ActiveMap, template: MapItemTemplate, items: Sequence[tuple[MapItem, _UpstreamItems]]
 ) -> None:
     """Ask whether the next items of a cached map are unchanged, if their dependencies have already succeeded."""
     if not template.is_cached or tick.runs.read(template.task.run).continues is not None:
-        active_map.forecast_count = active_map.row.size
+        active_map.precheck_count = active_map.row.size
         return
-    active_map.forecast_count = active_map.row.created + len(items)
+    active_map.precheck_count = active_map.row.created + len(items)
     startable = (
         (_build_item_row(active_map, template, item, offset), _build_linked_spec(template, item, upstream_items))
         for offset, (item, upstream_items) in enumerate(items)
         if all(_is_satisfied(*edge) for edge in upstream_items)
     )
     with tick.cpu.step(template.task):
-        forecast_items(tick, active_map, startable)
+        precheck_items(tick, active_map, startable)
 
 
 def _is_satisfied(link: ItemLink, is_first: bool, upstream: TaskRow) -> bool:  # noqa: FBT001
@@ -479,13 +482,13 @@ def _start_linked_item(
 ) -> None:
     """Create the task for an item whose templates are rendered when it starts, with its edges from upstream items."""
     row = active_map.last_item = _build_item_row(active_map, template, item)
-    if _is_in_chain_tail(tick, active_map, template, upstream_items):
+    if _is_in_pipeline_tail(tick, active_map, template, upstream_items):
         row.minus_path_s = template.task.minus_path_s
     spec = _build_linked_spec(template, item, upstream_items)
     _set_unresolved_spec(tick, row, spec)
     active_map.row.created += 1
     tick.tasks.insert(row)
-    is_reused = reuse_forecast(tick, row, spec)
+    is_reused = reuse_precheck(tick, row, spec)
     row.unmet_needs = 0 if is_reused else len(upstream_items)
     if not upstream_items and not is_reused:
         tick.maps.unstarted_items.append(row)
@@ -501,11 +504,11 @@ def _start_linked_item(
             tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
-def _is_in_chain_tail(
+def _is_in_pipeline_tail(
     tick: Tick, active_map: ActiveMap, template: MapItemTemplate, upstream_items: _UpstreamItems
 ) -> bool:
     """Return whether a map's next item and one of the items that it follows are among the last of their maps."""
-    if template.chain_step is None or not template.chain_step.depth:
+    if template.pipeline_step is None or not template.pipeline_step.depth:
         return False
     task = template.task
     workers = tick.state.fleet.list_available_for(task.project, task.task_queue, tick.now)
@@ -533,8 +536,8 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
     row.kind = map_task.kind
     row.slots = map_task.slots
     row.fanout = template.followers
-    if template.chain_step is not None:
-        row.minus_path_s = -template.chain_step.get_item_path_s(index, active_map.row.size)
+    if template.pipeline_step is not None:
+        row.minus_path_s = -template.pipeline_step.get_item_path_s(index, active_map.row.size)
     return row
 
 
@@ -558,15 +561,15 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
         results,
         conditions.count(ON_EACH),
         may_read_tasks(unresolved_spec),
-        _find_chain_step(tick, task) if is_linked else None,
+        _find_pipeline_step(tick, task) if is_linked else None,
     )
     return active_map.template
 
 
-def _find_chain_step(tick: Tick, map_task: TaskRow) -> ChainStep | None:
+def _find_pipeline_step(tick: Tick, map_task: TaskRow) -> PipelineStep | None:
     if map_task.policy.queue_order != "path":
         return None
-    return get_dependency_graph(tick, map_task.run).chain_steps.get(map_task.n)
+    return get_dependency_graph(tick, map_task.run).pipeline_steps.get(map_task.n)
 
 
 def get_item_policy(map_task: TaskRow) -> TaskPolicy:
@@ -607,7 +610,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         if "item_data" in unresolved_spec or "reads_input_size" in unresolved_spec:
             spec = build_item_spec(unresolved_spec, item)
             _set_unresolved_spec(tick, row, spec)
-            if not reuse_forecast(tick, row, spec):
+            if not reuse_precheck(tick, row, spec):
                 tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(row, resolve_spec(unresolved_spec, template.upstream_results, named))

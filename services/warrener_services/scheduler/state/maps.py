@@ -15,7 +15,7 @@ from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
-from warrener_services.control_plane.rules.item_chains import ChainStep
+from warrener_services.control_plane.rules.item_pipelines import PipelineStep
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,8 +30,8 @@ class MapItemTemplate:
     """The number of maps that follow this map item by item."""
     may_read_tasks: bool = True
     """Whether a template or an expression of the map may use the results of tasks."""
-    chain_step: ChainStep | None = None
-    """The map's place in a chain of maps, which orders its items."""
+    pipeline_step: PipelineStep | None = None
+    """The map's place in a pipeline, which orders its items."""
 
     @property
     def is_cached(self) -> bool:
@@ -66,8 +66,8 @@ class ActiveMap:
     """What the builder has skipped in the map's tables."""
     last_item: TaskRow | None = None
     """The most recently created item."""
-    forecast_count: int = 0
-    """The number of leading items that have been considered for a forecast (see `lifecycle/reuse/forecasts.py`)."""
+    precheck_count: int = 0
+    """The number of leading items that have been considered for a precheck (see `lifecycle/reuse/prechecks.py`)."""
     awaited_helpers: set[int] = field(default_factory=set)
     """The tasks that examine the inputs of its next items. No item is added until they have finished."""
     is_cancelling: bool = False

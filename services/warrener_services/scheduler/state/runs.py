@@ -103,7 +103,7 @@ class TemporaryFileGraph:
 
 
 @dataclass(slots=True)
-class Forecast:
+class Precheck:
     """A question about a job's inputs that is kept only in memory. If it is lost, the job asks again.
 
     Attributes:
@@ -175,8 +175,8 @@ class UnfinishedRuns:
     earlier_runs: dict[RunId, list[EarlierRun]] = field(default_factory=dict)
     """For each linked run, the earlier runs of its chain, newest first."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
-    forecasts: dict[RunId, dict[int, Forecast]] = field(default_factory=dict)
-    """The forecasts that no task has used yet, by task number."""
+    prechecks: dict[RunId, dict[int, Precheck]] = field(default_factory=dict)
+    """The prechecks that no task has used yet, by task number."""
     followers: dict[str, set[TaskRef]] = field(default_factory=dict)
     """The tasks that wait for a lease which a task of this scheduler holds, by its work key."""
     overdue_drivers: set[RunId] = field(default_factory=set)
@@ -221,7 +221,7 @@ class UnfinishedRuns:
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
-        self.forecasts.pop(run, None)
+        self.prechecks.pop(run, None)
         self.dependency_graphs.pop(run, None)
         self.item_needs.pop(run, None)
         for earlier in self.earlier_runs.pop(run, ()):

@@ -1,4 +1,4 @@
-"""Tests for what the result cache costs, and for the shortcuts that keep it cheap: traces and forecasts."""
+"""Tests for what the result cache costs, and for the shortcuts that keep it cheap: traces and prechecks."""
 
 from __future__ import annotations
 
@@ -238,7 +238,7 @@ def test_output_that_is_recreated_from_other_inputs_does_not_replace_the_result(
     assert harness.get_output_path("f2").read_text() == expected
 
 
-def test_map_that_waits_for_its_forecast_is_explained_by_that(harness: CacheHarness) -> None:
+def test_map_that_waits_for_its_precheck_is_explained_by_that(harness: CacheHarness) -> None:
     tasks = build_maps(2)
     harness.run(tasks)
     tasks["first"]["requires"] = "cores > 9000"

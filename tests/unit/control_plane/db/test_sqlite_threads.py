@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from warrener_services.control_plane.db.sqlite import SqliteDriver
+from warrener_services.control_plane.db.sqlite import SqliteBackend
 
 
 async def test_writer_thread_ends_although_error_of_a_write_is_still_referenced(tmp_path: Path) -> None:
-    driver, threads = SqliteDriver(tmp_path / "db"), list[threading.Thread]()
+    driver, threads = SqliteBackend(tmp_path / "db"), list[threading.Thread]()
 
     def fail(_: object) -> None:
         threads.append(threading.current_thread())

@@ -17,7 +17,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import run_sync
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.events.datasets import DatasetAnnouncement, announce
-from warrener_services.control_plane.events.journal import open_journal
+from warrener_services.control_plane.events.journal import open_write_log
 from warrener_services.scheduler.events.processor import EventProcessor
 
 GRANULES = int(os.environ.get("TEST_GRANULES", "100"))
@@ -46,7 +46,7 @@ def simulate_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
     processor = EventProcessor(harness.store, lambda: harness.now, harness.config.shards, harness.config.rng)
 
     def announce_next(tx: Transaction) -> None:
-        with open_journal(tx, harness.now) as journal:
+        with open_write_log(tx, harness.now) as journal:
             announce(journal, "default", [DatasetAnnouncement(f"granules/{pending.pop(0)}", "satellite")])
 
     while pending:

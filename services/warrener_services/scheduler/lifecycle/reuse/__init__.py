@@ -8,7 +8,7 @@ task that cannot start never holds up another.
 
 - One helper task, `T[inputs][]`, answers the queries of all jobs that ask in a tick. If the last result of a job has a
   *trace* (see `job_submission/inputs/input_traces.py`), the query has only that, and the job is not even rendered.
-- The same helper answers for jobs that have not asked yet. These answers are *forecasts*, and are kept in memory. They
+- The same helper answers for jobs that have not asked yet. These answers are *prechecks*, and are kept in memory. They
   cover the successors that will start if the earlier jobs are hits, and the next items of a map, which are then
   inserted as succeeded.
 - A job whose upstream job has just written new outputs will hardly be a hit. It is dispatched at once, with the input
@@ -21,7 +21,7 @@ entries.py        loads the entries that matter to a task
 results.py        records which result a task has computed or used
 leases.py         lets one task at a time compute a result
 input_queries.py  builds the queries about inputs
-forecasts.py      asks about jobs that have not started yet
+prechecks.py      asks about jobs that have not started yet
 input_helpers.py  has a helper answer the queries
 lookup.py         decides whether a task must run
 """

@@ -17,8 +17,8 @@ from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST
 from warrener_services.scheduler.lifecycle.files.recreation import record_missing
-from warrener_services.scheduler.lifecycle.reuse.forecasts import look_ahead
 from warrener_services.scheduler.lifecycle.reuse.input_queries import add_input_helper, split_queries
+from warrener_services.scheduler.lifecycle.reuse.prechecks import look_ahead
 from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -52,16 +52,16 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
         helper.output = "null"
     request = helper.spec
     tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
-    forecasts = tick.state.runs.forecasts.get(helper.run, {})
-    answered = answers.keys() & forecasts.keys()
-    tick.results.load([forecasts[n].key for n in answered])  # This saves each job a query of its own.
+    prechecks = tick.state.runs.prechecks.get(helper.run, {})
+    answered = answers.keys() & prechecks.keys()
+    tick.results.load([prechecks[n].key for n in answered])  # This saves each job a query of its own.
     for n in answered:
-        forecasts[n].inputs = answers[n].to_examined()
+        prechecks[n].inputs = answers[n].to_examined()
     for row in waiters:
         answer = answers.get(row.n)
         if row.spec.reads_input_size and _is_size_query(request, row):
             _apply_size(tick, helper, row, answer, problem)
-        elif answer is None or not (row.n in forecasts or answer.is_outdated):
+        elif answer is None or not (row.n in prechecks or answer.is_outdated):
             _apply_answer(tick, helper, row, answer, problem)
     active_map = None if helper.parent is None else tick.state.maps.get(TaskRef(helper.run, helper.parent))
     if active_map is not None:

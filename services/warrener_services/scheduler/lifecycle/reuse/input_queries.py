@@ -21,7 +21,7 @@ from warrener_services.scheduler.lifecycle.expansion import add_file_helper, bui
 from warrener_services.scheduler.lifecycle.files.helper_waits import postpone
 from warrener_services.scheduler.lifecycle.files.preparation import provide_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import CachedTask, build_traced_work
-from warrener_services.scheduler.state.runs import Forecast
+from warrener_services.scheduler.state.runs import Precheck
 from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -103,8 +103,8 @@ def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> l
         if result is None:
             continue
         if "ttl" not in task.options or not build_traced_work(tick, task, result).has_expired(result, tick.now):
-            forecasts = tick.state.runs.forecasts.setdefault(task.row.run, {})
-            forecasts[task.row.n] = Forecast(trace_id, result.key, is_traced=True)
+            prechecks = tick.state.runs.prechecks.setdefault(task.row.run, {})
+            prechecks[task.row.n] = Precheck(trace_id, result.key, is_traced=True)
             queries.append(_build_query(task.row, task.spec["template"], result, {"trace": result.trace}))
     return queries
 

@@ -62,20 +62,20 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
 
 def _check_without_rendering(tick: Tick, task: CachedTask) -> bool:
-    """Use a job's forecast, or else ask whether the trace of its last result holds. Return whether it must go on."""
+    """Use a job's precheck, or else ask whether the trace of its last result holds. Return whether it must go on."""
     row = task.row
-    forecast = tick.state.runs.forecasts.get(row.run, {}).pop(row.n, None)
+    precheck = tick.state.runs.prechecks.get(row.run, {}).pop(row.n, None)
     is_promising = row.ref not in tick.results.likely_misses and not is_task_forced(tick, row, task.spec)
-    if row.wait_state.inputs is not None or not (forecast or (is_promising and may_have_trace(task.spec))):
+    if row.wait_state.inputs is not None or not (precheck or (is_promising and may_have_trace(task.spec))):
         return True
     if (layers := provide_layers(tick, row)) is None:
         return False
     trace_id = compute_task_trace_id(tick, task, hash_layers(layers))
-    if forecast is not None and forecast.inputs is not None and forecast.trace_id == trace_id:
-        if forecast.is_traced:
-            return not use_traced_result(tick, task, forecast)
-        if forecast.inputs.digest:
-            tick.update_wait_state(row, inputs=forecast.inputs)
+    if precheck is not None and precheck.inputs is not None and precheck.trace_id == trace_id:
+        if precheck.is_traced:
+            return not use_traced_result(tick, task, precheck)
+        if precheck.inputs.digest:
+            tick.update_wait_state(row, inputs=precheck.inputs)
         return True
     queries = list_trace_queries(tick, [(task, trace_id)])
     for query in queries:

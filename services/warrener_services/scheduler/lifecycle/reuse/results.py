@@ -32,7 +32,7 @@ from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     render_work,
 )
 from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
-from warrener_services.scheduler.state.runs import Forecast
+from warrener_services.scheduler.state.runs import Precheck
 from warrener_services.scheduler.tick.tick import Tick
 
 _MIN_RETENTION = timedelta(hours=1)
@@ -60,14 +60,14 @@ def use_result(tick: Tick, task: CachedTask, result: ResultCacheEntryRow) -> Non
     tick.results.record_use(use)
 
 
-def use_traced_result(tick: Tick, task: CachedTask, forecast: Forecast) -> bool:
+def use_traced_result(tick: Tick, task: CachedTask, precheck: Precheck) -> bool:
     """Give a job the result whose trace a worker has confirmed, if `resolve` agrees. Return whether it does."""
-    if forecast.inputs is None or not forecast.inputs.digest:
+    if precheck.inputs is None or not precheck.inputs.digest:
         return False
-    result = tick.results.load([forecast.key]).get(forecast.key)
+    result = tick.results.load([precheck.key]).get(precheck.key)
     if result is None:
         return False
-    if not isinstance(resolve(build_traced_work(tick, task, result), forecast.inputs, [result], tick.now), Reuse):
+    if not isinstance(resolve(build_traced_work(tick, task, result), precheck.inputs, [result], tick.now), Reuse):
         return False
     use_result(tick, task, result)
     return True

@@ -17,8 +17,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.spool import read_journal
-from warrener.worker.persistence import journal as journal_module
-from warrener.worker.persistence.journal import Journal
+from warrener.worker.persistence import record_file as journal_module
+from warrener.worker.persistence.record_file import RecordFile
 
 KEYS = "abc"
 
@@ -87,7 +87,7 @@ def test_completed_writes_survive_any_sequence_of_faults(writes, compaction_byte
     with TemporaryDirectory() as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(journal_module, "COMPACTION_BYTES", compaction_bytes)
         path = Path(directory, "journal")
-        disk, journal = FaultyDisk(path, patch), Journal(path)
+        disk, journal = FaultyDisk(path, patch), RecordFile(path)
         allowed = {key: {b""} for key in KEYS}  # The last synced value, and all later ones.
         for number, (keys, sync, calls_until_fault, fault) in enumerate(writes):
             disk.calls_until_fault, disk.fault = calls_until_fault, fault()
@@ -97,7 +97,7 @@ def test_completed_writes_survive_any_sequence_of_faults(writes, compaction_byte
             try:
                 journal.write(changes, sync=sync)
             except Killed:
-                journal = Journal(path)
+                journal = RecordFile(path)
             except OSError:
                 assert calls_until_fault >= 0
             else:
@@ -110,18 +110,18 @@ def test_completed_writes_survive_any_sequence_of_faults(writes, compaction_byte
 
 def test_file_cut_at_any_byte_keeps_whole_records_and_accepts_more(tmp_path):
     path, entries = tmp_path / "journal", dict.fromkeys(KEYS, b"some \r value")
-    Journal(path).write(entries, sync=True)
+    RecordFile(path).write(entries, sync=True)
     content = path.read_bytes()
     for size in range(len(content)):
         path.write_bytes(content[:size])
-        Journal(path).write({"new": b"1"}, sync=False)
+        RecordFile(path).write({"new": b"1"}, sync=False)
         whole = KEYS[: content[:size].count(b"\n")]
         assert read_journal(path) == {key: entries[key] for key in whole} | {"new": b"1"}
 
 
 def test_any_corrupt_byte_loses_only_adjacent_records(tmp_path):
     path, entries = tmp_path / "journal", dict.fromkeys(KEYS, b"value")
-    Journal(path).write(entries, sync=True)
+    RecordFile(path).write(entries, sync=True)
     content = path.read_bytes()
     for at, byte in enumerate(content):
         path.write_bytes(content[:at] + bytes([byte ^ 1]) + content[at + 1 :])
@@ -131,7 +131,7 @@ def test_any_corrupt_byte_loses_only_adjacent_records(tmp_path):
 
 
 def test_changes_share_one_sync(tmp_path, monkeypatch):
-    journal = Journal(tmp_path / "journal")
+    journal = RecordFile(tmp_path / "journal")
     journal.write({}, sync=True)
     disk = FaultyDisk(tmp_path / "journal", monkeypatch)
     journal.write({str(n): b"value" for n in range(100)}, sync=True)
@@ -141,7 +141,7 @@ def test_changes_share_one_sync(tmp_path, monkeypatch):
 
 def test_file_size_is_bounded(tmp_path, monkeypatch):
     monkeypatch.setattr(journal_module, "COMPACTION_BYTES", 1000)
-    journal = Journal(path := tmp_path / "journal")
+    journal = RecordFile(path := tmp_path / "journal")
     for n in range(300):
         journal.write({str(n): b"value", str(n - 1): b""}, sync=False)
         assert path.stat().st_size < 1100
@@ -150,7 +150,7 @@ def test_file_size_is_bounded(tmp_path, monkeypatch):
 
 def test_unfinished_rewrite_is_removed(tmp_path):
     (tmp_path / ".0123.warrener-new").write_bytes(b"half")
-    assert Journal(tmp_path / "journal").read() == {}
+    assert RecordFile(tmp_path / "journal").read() == {}
     assert not list(tmp_path.iterdir())
 
 
@@ -161,7 +161,7 @@ def create_huge_file(path: Path) -> None:
 
 @pytest.mark.parametrize("replace", [os.mkfifo, os.mkdir, partial(os.symlink, "/dev/zero"), create_huge_file, str])
 def test_file_that_job_replaced_is_restored(tmp_path, replace):
-    journal = Journal(path := tmp_path / "journal")
+    journal = RecordFile(path := tmp_path / "journal")
     journal.write({"a": b"1"}, sync=True)
     path.unlink()
     replace(path)
@@ -175,8 +175,8 @@ def test_file_that_cannot_be_read_is_not_overwritten(tmp_path, number):
     def fail(_):
         raise OSError(number, os.strerror(number))
 
-    Journal(path := tmp_path / "journal").write({"a": b"1"}, sync=True)
-    journal = Journal(path)
+    RecordFile(path := tmp_path / "journal").write({"a": b"1"}, sync=True)
+    journal = RecordFile(path)
     with pytest.MonkeyPatch.context() as patch, suppress(OSError):
         patch.setattr(journal_module, "open_regular_file", fail)
         journal.read()
@@ -191,8 +191,8 @@ def test_file_that_cannot_be_read_is_not_overwritten(tmp_path, number):
 def test_file_with_a_damaged_record_outlives_its_replacement_unless_that_is_a_torn_end(
     tmp_path: Path, tail: bytes, copies: int
 ) -> None:
-    Journal(path := tmp_path / "journal").write({"a": b"1"}, sync=False)
+    RecordFile(path := tmp_path / "journal").write({"a": b"1"}, sync=False)
     path.write_bytes(content := path.read_bytes() + tail)
-    Journal(path).write({"c": b"3"}, sync=False)
-    assert Journal(path).read() == {"a": b"1", "c": b"3"}
+    RecordFile(path).write({"c": b"3"}, sync=False)
+    assert RecordFile(path).read() == {"a": b"1", "c": b"3"}
     assert [copy.read_bytes() for copy in tmp_path.glob("journal.*")] == [content] * copies

@@ -1,4 +1,4 @@
-"""Tests of how the journal tells what a run's calls have written from what others have."""
+"""Tests of how the write log tells what a run's calls have written from what others have."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from warrener.sdk.watching.journal import NAMED, READ, REPLACED, SPAWNED, Journal
+from warrener.sdk.watching.write_log import NAMED, READ, REPLACED, SPAWNED, WriteLog
 
 
 @pytest.fixture
-def journal(tmp_path: Path) -> Journal:
-    return Journal(str(tmp_path / "journal"))
+def journal(tmp_path: Path) -> WriteLog:
+    return WriteLog(str(tmp_path / "journal"))
 
 
 def run_shell(directory: Path, command: str) -> None:
     subprocess.run(command, shell=True, cwd=directory, check=True)
 
 
-def run_call(journal: Journal, path: Path, command: str) -> None:
+def run_call(journal: WriteLog, path: Path, command: str) -> None:
     """Run a command as the call `a`, which names a path."""
     journal.note("1", "a", [str(path)], NAMED)
     run_shell(path.parent, command)
@@ -44,7 +44,7 @@ def run_call(journal: Journal, path: Path, command: str) -> None:
     ],
 )
 def test_change_counts_as_the_runs_own_until_somebody_else_replaces_it(
-    journal: Journal, tmp_path: Path, by_call: str, by_others: str, *, is_left: bool, is_undone: bool
+    journal: WriteLog, tmp_path: Path, by_call: str, by_others: str, *, is_left: bool, is_undone: bool
 ) -> None:
     path = tmp_path / "data"
     path.write_text("old\n")
@@ -55,7 +55,7 @@ def test_change_counts_as_the_runs_own_until_somebody_else_replaces_it(
 
 
 @pytest.mark.parametrize("command", ["rm data", "echo head > data"])
-def test_loss_of_a_needed_log_undoes_its_calls(journal: Journal, tmp_path: Path, command: str) -> None:
+def test_loss_of_a_needed_log_undoes_its_calls(journal: WriteLog, tmp_path: Path, command: str) -> None:
     path = tmp_path / "data"
     path.write_text("head\n")
     run_call(journal, path, "echo row >> data")
@@ -64,7 +64,7 @@ def test_loss_of_a_needed_log_undoes_its_calls(journal: Journal, tmp_path: Path,
     assert journal.load().find_undone_calls({str(path)}) == {"a": str(path)}
 
 
-def test_database_may_be_updated_by_other_runs_but_not_deleted(journal: Journal, tmp_path: Path) -> None:
+def test_database_may_be_updated_by_other_runs_but_not_deleted(journal: WriteLog, tmp_path: Path) -> None:
     path = tmp_path / "rows.db"
     with closing(sqlite3.connect(path)) as database:
         database.execute("create table a (x)")
@@ -78,7 +78,7 @@ def test_database_may_be_updated_by_other_runs_but_not_deleted(journal: Journal,
 
 
 def test_files_in_a_named_directory_are_found_and_may_be_moved_by_a_later_call(
-    journal: Journal, tmp_path: Path
+    journal: WriteLog, tmp_path: Path
 ) -> None:
     run_call(journal, tmp_path / "parts", "mkdir -p parts/deep; touch parts/deep/one")
     assert journal.load().list_calls(str(tmp_path / "parts/deep/one")) == {"a"}
@@ -88,7 +88,7 @@ def test_files_in_a_named_directory_are_found_and_may_be_moved_by_a_later_call(
 
 @pytest.mark.parametrize(("uses", "is_own"), [([READ], False), ([READ, SPAWNED], True)])
 def test_edit_during_a_call_that_only_reads_is_not_its_own(
-    journal: Journal, tmp_path: Path, uses: list[str], *, is_own: bool
+    journal: WriteLog, tmp_path: Path, uses: list[str], *, is_own: bool
 ) -> None:
     path = tmp_path / "data"
     path.write_text("old")
@@ -99,7 +99,7 @@ def test_edit_during_a_call_that_only_reads_is_not_its_own(
     assert journal.load().is_left_by_calls(str(path)) == is_own
 
 
-def test_running_call_counts_for_what_it_is_known_to_write(journal: Journal, tmp_path: Path) -> None:
+def test_running_call_counts_for_what_it_is_known_to_write(journal: WriteLog, tmp_path: Path) -> None:
     written = tmp_path / "written"
     named = tmp_path / "named"
     journal.note("1", "a", [str(written)], REPLACED)

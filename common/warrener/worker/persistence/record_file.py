@@ -41,7 +41,7 @@ _TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ESTALE)
 log = structlog.get_logger("warrener.worker")
 
 
-class Journal:
+class RecordFile:
     """A mapping that survives crashes. The methods are thread-safe, and block on disk I/O."""
 
     def __init__(self, path: Path) -> None:
@@ -112,7 +112,7 @@ class Journal:
             self._rewrite(entries)
         except OSError as error:  # The old file is complete, and the disk may still have space for appends.
             self._compact_at_bytes += COMPACTION_BYTES
-            log.warning("cannot compact the journal", file=str(self._path), error=str(error))
+            log.warning("cannot compact the record file", file=str(self._path), error=str(error))
 
     def _rewrite(self, entries: Mapping[str, bytes]) -> None:
         data = _encode(entries)
@@ -127,7 +127,7 @@ class Journal:
 
 
 def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
-    """Return the intact entries of a journal, and whether those are all, apart from a torn last record.
+    """Return the intact entries of a record file, and whether those are all, apart from a torn last record.
 
     Raises:
         OSError: If the file may be intact but cannot be read now, for example for lack of file descriptors.
@@ -151,9 +151,9 @@ def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
         if error.errno in _TRANSIENT_ERRORS:
             raise
         is_complete = False
-        log.error("cannot read the rest of the journal", file=str(path), error=str(error))
+        log.error("cannot read the rest of the record file", file=str(path), error=str(error))
     if damaged:
-        log.warning("skipped incomplete or corrupt journal records", file=str(path), count=damaged)
+        log.warning("skipped incomplete or corrupt records", file=str(path), count=damaged)
     return entries, is_complete
 
 

@@ -1,15 +1,16 @@
 """Orders the items of maps that follow each other item by item, so that samples finish one after another.
 
 By its critical path alone, every sample's first step would precede any second step. No sample would be finished until
-the end, and all temporary files would exist at once. The maps of a *chain* therefore share the longest of their paths,
-so that other tasks see the chain as a whole. Within the chain, later steps go first, and first steps go in the order of
-their items.
+the end, and all temporary files would exist at once. The maps of a *pipeline* therefore share the longest of their
+paths, so that other tasks see the pipeline as a whole. Within the pipeline, later steps go first, and first steps go in
+the order of their items.
 
 Two exceptions keep the run from taking longer:
 
 - The last samples, the *tail*, keep their own critical paths. Otherwise, the very last one would go through all of its
   steps alone, beside idle slots.
-- A map does not join the chain if the slowest task after the chain does not need it, because it can run beside that
+- A map does not join the pipeline if the slowest task after the pipeline does not need it, because it can run beside
+that
   task. A map that reads temporary files always joins, since the user has asked to free those.
 """
 
@@ -22,11 +23,11 @@ from typing import NamedTuple
 from warrener.scheduling.critical_paths import find_downstream
 
 _STEP_BONUS_S = 0.001
-"""What each step adds to the path of an item. It only breaks ties within a chain."""
+"""What each step adds to the path of an item. It only breaks ties within a pipeline."""
 
 
 class GraphTask(NamedTuple):
-    """What `find_chain_steps` needs to know about a task. `path_s` is its critical path."""
+    """What `find_pipeline_steps` needs to know about a task. `path_s` is its critical path."""
 
     path_s: float
     is_map: bool
@@ -34,25 +35,27 @@ class GraphTask(NamedTuple):
     reads_temporary_files: bool = False
 
 
-class ChainStep(NamedTuple):
-    """A map's place in a chain.
+class PipelineStep(NamedTuple):
+    """A map's place in a pipeline.
 
     Attributes:
-        chain_path_s: The longest critical path of any map in the chain.
-        depth: The number of steps that precede the map in the chain.
+        pipeline_path_s: The longest critical path of any map in the pipeline.
+        depth: The number of steps that precede the map in the pipeline.
     """
 
-    chain_path_s: float
+    pipeline_path_s: float
     depth: int
 
     def get_item_path_s(self, index: int, size: int) -> float:
         """Return the path by which one of the map's `size` items is sorted. The longest goes first."""
         steps = self.depth + 1 if self.depth else 1 - index / size
-        return self.chain_path_s + steps * _STEP_BONUS_S
+        return self.pipeline_path_s + steps * _STEP_BONUS_S
 
 
-def find_chain_steps(tasks: Mapping[int, GraphTask], needs: Mapping[int, Mapping[int, bool]]) -> dict[int, ChainStep]:
-    """Return the place of each map that belongs to a chain, in time linear in the size of the graph.
+def find_pipeline_steps(
+    tasks: Mapping[int, GraphTask], needs: Mapping[int, Mapping[int, bool]]
+) -> dict[int, PipelineStep]:
+    """Return the place of each map that belongs to a pipeline, in time linear in the size of the graph.
 
     Args:
         tasks: The tasks of a run by number, each after its dependencies.
@@ -68,12 +71,12 @@ def find_chain_steps(tasks: Mapping[int, GraphTask], needs: Mapping[int, Mapping
                 neighbours[n].append(upstream)
                 neighbours[upstream].append(n)
                 depths[n] = max(depths[n], depths[upstream] + 1)
-    steps: dict[int, ChainStep] = {}
+    steps: dict[int, PipelineStep] = {}
     for n in neighbours:
         if n not in steps:
-            chain = find_downstream([n], neighbours.__getitem__)
-            path_s = max(tasks[member].path_s for member in chain)
-            steps |= {member: ChainStep(path_s, depths[member]) for member in chain}
+            pipeline = find_downstream([n], neighbours.__getitem__)
+            path_s = max(tasks[member].path_s for member in pipeline)
+            steps |= {member: PipelineStep(path_s, depths[member]) for member in pipeline}
     return steps
 
 

@@ -1,14 +1,14 @@
 """Records which calls of a chain of runs have written which files.
 
 In the project, a path is only a name: Warrener keeps no copy of what a call has written there. It keeps the file's
-*signature* instead, which changes with every write. That answers three questions:
+*stamp* instead, which changes with every write. That answers three questions:
 
 - Has the run itself changed an input of a finished call, or has somebody else? Only the latter repeats the call.
 - Are the files of a finished call still as the run has left them?
 - Would code that is executed again destroy what a call has made? See `warrener.sdk.watching.side_effects`.
 
-The journal is a directory at the site. While an attempt runs, it has a file there with the paths that it may write,
-each with its signature before. The worker lists the paths that the job names, and a function adds those that Python is
+The write log is a directory at the site. While an attempt runs, it has a file there with the paths that it may write,
+each with its stamp before. The worker lists the paths that the job names, and a function adds those that Python is
 seen to use. When the attempt has ended, however that happened, the worker moves the paths that have changed to the file
 `writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
 """
@@ -26,13 +26,13 @@ from fnmatch import fnmatchcase
 from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
-Signature = Any
+Stamp = Any
 """The inode, size and modification time of a file as a list, only the inode for a directory, or None for neither."""
 
 FUNCTION = "workflow"
 """The writer of what the workflow function or the top level of a module has written."""
 STILL_OPEN = "open"
-"""Takes the place of the signature of a file that may still be written to."""
+"""Takes the place of the stamp of a file that may still be written to."""
 
 # How an attempt uses a path. If it does so in several ways, the latest in this order counts.
 NAMED = "named"
@@ -72,13 +72,13 @@ class Write(NamedTuple):
     Attributes:
         writer: The signature of the call, or `FUNCTION`.
         use: How the path was written.
-        signature: The signature afterwards, or `STILL_OPEN`.
+        stamp: The stamp afterwards, or `STILL_OPEN`.
         attempt: The attempt of the call, whose name starts with its run.
     """
 
     writer: str
     use: str
-    signature: Signature
+    stamp: Stamp
     attempt: str = ""
 
 
@@ -103,8 +103,8 @@ def exists(path: str) -> bool:
     return "\0" not in path and os.access(path, os.F_OK, follow_symlinks=False)
 
 
-def get_signature(path: str) -> Signature:
-    """Return the signature of a path, without following a symbolic link."""
+def get_stamp(path: str) -> Stamp:
+    """Return the stamp of a path, without following a symbolic link."""
     try:
         stats = os.lstat(path)
     except (OSError, ValueError):
@@ -114,9 +114,9 @@ def get_signature(path: str) -> Signature:
     return [stats.st_ino, stats.st_size, stats.st_mtime_ns]
 
 
-def is_file(signature: Signature) -> bool:
-    """Return whether a signature is that of something other than a directory."""
-    return signature is not None and len(signature) > 1
+def is_file(stamp: Stamp) -> bool:
+    """Return whether a stamp is that of something other than a directory."""
+    return stamp is not None and len(stamp) > 1
 
 
 def iter_tree(path: str) -> Iterator[str]:
@@ -157,7 +157,7 @@ def read_lines(path: str) -> list[Any]:
 
 
 class Writes:
-    """What a journal said at one moment. All paths are real and absolute."""
+    """What a write log said at one moment. All paths are real and absolute."""
 
     def __init__(self, by_path: dict[str, list[Write]], periods: Iterable[Period] = ()) -> None:
         self.by_path = by_path
@@ -167,7 +167,7 @@ class Writes:
         """Leave out the files that the calls of a linked run have made again. Their readers may have to run again."""
 
         def is_result(write: Write) -> bool:
-            return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.signature)
+            return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.stamp)
 
         by_path = {path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()}
         return Writes(by_path, (period for period in self._periods if not period.attempt.startswith(run)))
@@ -182,19 +182,19 @@ class Writes:
         A file to which they only append, or which they update in place, holds state that other runs add to as well. It
         counts as long as it is the same file, and still has room for what they have appended.
         """
-        now = get_signature(path)
+        now = get_stamp(path)
         writes = self._list_call_writes(path)
         if now is None:
-            ended = [write for write in writes if write.signature != STILL_OPEN]
-            if ended and ended[-1].signature is None:
+            ended = [write for write in writes if write.stamp != STILL_OPEN]
+            if ended and ended[-1].stamp is None:
                 return True
             parent = os.path.dirname(path)  # A call may have moved the whole directory.
-            return get_signature(parent) is None and self.is_left_by_calls(parent)
-        if any(write.signature in (now, STILL_OPEN) for write in writes) or self._is_in_period(path):
+            return get_stamp(parent) is None and self.is_left_by_calls(parent)
+        if any(write.stamp in (now, STILL_OPEN) for write in writes) or self._is_in_period(path):
             return True
         uses = {write.use for write in writes}
         is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
-        if not is_state or (last := writes[-1].signature) is None or last[0] != now[0]:
+        if not is_state or (last := writes[-1].stamp) is None or last[0] != now[0]:
             return False
         return UPDATED in uses or now[1:2] >= last[1:2]
 
@@ -221,8 +221,11 @@ class Writes:
         return [write for write in self.by_path.get(path, ()) if write.writer != FUNCTION]
 
 
-class Journal:
-    """The journal of one chain of runs. Its directory is created by the first write. The methods block on disk I/O."""
+class WriteLog:
+    """The write log of one chain of runs.
+
+    Its directory is created by the first write. The methods block on disk I/O.
+    """
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
@@ -231,9 +234,9 @@ class Journal:
         """Record that an attempt is about to use some real, absolute paths."""
         lines = []
         for path in paths:
-            signature = get_signature(path)
-            tail = _hash_tail(path, signature[1]) if use == NAMED and is_file(signature) else None
-            lines.append([path, writer, use, signature, tail])
+            stamp = get_stamp(path)
+            tail = _hash_tail(path, stamp[1]) if use == NAMED and is_file(stamp) else None
+            lines.append([path, writer, use, stamp, tail])
         append_lines(self._locate(attempt), lines)
 
     def note_one(self, attempt: str, writer: str, path: str, use: str) -> None:
@@ -257,18 +260,18 @@ class Journal:
         """Record changes to paths."""
         append_lines(os.path.join(self.directory, _WRITES_FILE), ([path, *write] for path, write in writes))
 
-    def add_reads(self, reader: str, signatures: dict[str, Signature]) -> None:
+    def add_reads(self, reader: str, stamps: dict[str, Stamp]) -> None:
         """Record the files that a call has read, if its inputs are not recorded like those of a job."""
-        append_lines(os.path.join(self.directory, _READS_FILE), ([reader, *item] for item in signatures.items()))
+        append_lines(os.path.join(self.directory, _READS_FILE), ([reader, *item] for item in stamps.items()))
 
     def find_outdated_readers(self, writes: Writes) -> dict[str, str]:
         """Return the calls from `add_reads` with a file that somebody else has changed since, each with that file."""
         lines = read_lines(os.path.join(self.directory, _READS_FILE))
-        latest = {(reader, path): signature for reader, path, signature in lines}
+        latest = {(reader, path): stamp for reader, path, stamp in lines}
         return {
             reader: path
-            for (reader, path), signature in latest.items()
-            if get_signature(path) != signature and not writes.is_left_by_calls(path)
+            for (reader, path), stamp in latest.items()
+            if get_stamp(path) != stamp and not writes.is_left_by_calls(path)
         }
 
     def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
@@ -283,16 +286,16 @@ class Journal:
             The paths that it has changed or returned, each with its use.
         """
         lines = read_lines(self._locate(attempt))
-        before: dict[str, Signature] = {}
+        before: dict[str, Stamp] = {}
         uses: dict[str, str] = {}
         returned = {}
         tails: dict[str, int | None] = {}
         has_spawned = any(line[2] == SPAWNED for line in lines)
-        for path, _, use, signature, tail in lines:
+        for path, _, use, stamp, tail in lines:
             if use == RETURNED:
                 returned[path] = RETURNED
             elif use not in (SPAWNED, PATTERN):
-                before.setdefault(path, signature)
+                before.setdefault(path, stamp)
                 tails.setdefault(path, tail)
                 uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
         named = [path for path, use in uses.items() if use == NAMED and not is_file(before[path])]
@@ -301,7 +304,7 @@ class Journal:
             uses.setdefault(path, NAMED)
         writes = {}
         for path, use in uses.items():
-            after = get_signature(path)
+            after = get_stamp(path)
             # If the function has only read a file, somebody else has changed it.
             if after != before[path] and (use != READ or has_spawned):
                 found = _infer_use(path, before[path], tails.get(path)) if use in (NAMED, READ) else use
@@ -333,7 +336,7 @@ class Journal:
         return f"{self.directory}/{_ATTEMPT_PREFIX}{attempt}"
 
 
-def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -> list[str]:
+def _list_new_entries(directories: Iterable[str], known: dict[str, Stamp]) -> list[str]:
     """Return what has appeared in some directories, all of whose earlier entries are `known`."""
     new: list[str] = []
     for directory in directories:
@@ -343,9 +346,9 @@ def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -
     return new
 
 
-def _infer_use(path: str, before: Signature, tail: int | None) -> str:
+def _infer_use(path: str, before: Stamp, tail: int | None) -> str:
     """Return how a program that Python does not see has written a path. `tail` is its earlier `_hash_tail`."""
-    after = get_signature(path)
+    after = get_stamp(path)
     if before is None:
         return CREATED
     if not (is_file(before) and is_file(after) and before[0] == after[0]):

@@ -39,7 +39,7 @@ from warrener_services.scheduler.lifecycle.reuse.input_queries import (
 )
 from warrener_services.scheduler.lifecycle.reuse.results import use_traced_result
 from warrener_services.scheduler.state.maps import ActiveMap
-from warrener_services.scheduler.state.runs import Forecast
+from warrener_services.scheduler.state.runs import Precheck
 from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -62,7 +62,7 @@ def look_ahead(tick: Tick, batch: Sequence[PendingQuery]) -> Iterator[PendingQue
             row = tick.tasks.get_current(loaded)
             if count == MAX_QUERIES or not tick.cpu.allows(row):
                 return
-            query = _forecast_successor(tick, row, assumed) if _waits_only_for(tick, row, assumed) else None
+            query = _precheck_successor(tick, row, assumed) if _waits_only_for(tick, row, assumed) else None
             if query is None or query.expected is None or query.group != batch[0].group:
                 continue
             count += 1
@@ -86,7 +86,7 @@ def _waits_only_for(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCacheE
     return len(open_conditions) == row.unmet_needs and not any(open_conditions)
 
 
-def _forecast_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCacheEntryRow]) -> PendingQuery | None:
+def _precheck_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCacheEntryRow]) -> PendingQuery | None:
     """Return the query that a job would send after some tasks had reused these results, if it would send one."""
     layers, merges = list_layers(tick, row, {n: result.files or "" for n, result in assumed.items()})
     try:
@@ -94,14 +94,14 @@ def _forecast_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCa
             task = load_cached_task(tick, row, get_unresolved_spec(row), assumed)
             if merges or is_task_forced(tick, row, task.spec) or not evaluate_when(task.spec, task.results):
                 return None
-            query = _forecast(tick, task, layers)
+            query = _precheck(tick, task, layers)
     except TaskFailedError:
         return None  # The task reports the error when it starts.
     query.fields["after"] = [n for n in get_dependency_graph(tick, row.run).needs[row.n] if n in assumed]
     return query
 
 
-def _forecast(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQuery:
+def _precheck(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQuery:
     row = task.row
     trace_id = compute_task_trace_id(tick, task, hash_layers(layers))
     if may_have_trace(task.spec) and (queries := list_trace_queries(tick, [(task, trace_id)])):
@@ -109,11 +109,11 @@ def _forecast(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQ
     body, work = render_work(tick, task)
     result = find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
     if result is not None:
-        tick.state.runs.forecasts.setdefault(row.run, {})[row.n] = Forecast(trace_id, result.key, is_traced=False)
+        tick.state.runs.prechecks.setdefault(row.run, {})[row.n] = Precheck(trace_id, result.key, is_traced=False)
     return build_full_query(row, body, layers, result)
 
 
-def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[TaskRow, Mapping[str, Any]]]) -> None:
+def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[TaskRow, Mapping[str, Any]]]) -> None:
     """Ask whether the traces of some items hold, before those items are added to their run.
 
     Args:
@@ -137,17 +137,17 @@ def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
         tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
 
 
-def preload_forecasts(tick: Tick, run: RunId, numbers: range) -> None:
-    """Read together the results that `reuse_forecast` will need for the tasks with these numbers."""
-    forecasts = tick.state.runs.forecasts.get(run, {})
-    found = (forecasts[n] for n in numbers if n in forecasts)
-    tick.results.load([forecast.key for forecast in found if forecast.inputs and forecast.inputs.digest])
+def preload_prechecks(tick: Tick, run: RunId, numbers: range) -> None:
+    """Read together the results that `reuse_precheck` will need for the tasks with these numbers."""
+    prechecks = tick.state.runs.prechecks.get(run, {})
+    found = (prechecks[n] for n in numbers if n in prechecks)
+    tick.results.load([precheck.key for precheck in found if precheck.inputs and precheck.inputs.digest])
 
 
-def reuse_forecast(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:
-    """Let a new item succeed if the trace that `forecast_items` has found for it holds, and return whether it does."""
-    forecasts = tick.state.runs.forecasts.get(row.run, {})
-    if row.n not in forecasts or not use_traced_result(tick, CachedTask(row, spec, {}, {}), forecasts[row.n]):
+def reuse_precheck(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:
+    """Let a new item succeed if the trace that `precheck_items` has found for it holds, and return whether it does."""
+    prechecks = tick.state.runs.prechecks.get(row.run, {})
+    if row.n not in prechecks or not use_traced_result(tick, CachedTask(row, spec, {}, {}), prechecks[row.n]):
         return False
-    del forecasts[row.n]
+    del prechecks[row.n]
     return True

@@ -53,7 +53,7 @@ TransactionMode = Literal["transact", "read"]
 ChangeProducer = Callable[[Connection], tuple[T, ChangeSet]]
 
 
-class DatabaseDriver(Protocol):
+class DatabaseBackend(Protocol):
     """Runs synchronous functions on a connection to one kind of database."""
 
     description: str
