@@ -17,7 +17,7 @@ from typing import NamedTuple
 from warrener.client.in_place.comparison import ABSENT, NOT_A_FILE
 from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.files.delivery import create_private_subdirectory, new_backup_name
-from warrener.files.digests import get_signature, read_chunks
+from warrener.files.digests import get_stamp, read_chunks
 from warrener.files.manifest import is_inner_path, iter_parents
 from warrener.fs.permissions import restrict_mode
 from warrener.fs.safe_io import open_directory, open_regular_fd, write_atomically
@@ -138,7 +138,7 @@ class ProjectTree:
         with open_regular_fd(os.path.realpath(self.root / name)) as descriptor:
             before = os.fstat(descriptor)
             yield from read_chunks(descriptor)
-            if get_signature(os.fstat(descriptor)) != get_signature(before):
+            if get_stamp(os.fstat(descriptor)) != get_stamp(before):
                 raise OSError(errno.EBUSY, "it has changed while it was read", name)
 
     def write(self, request: WriteRequest, parts: Iterable[bytes]) -> str:
