@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from warrener.api.workflows import WorkflowDetailView
     from warrener.client.in_place.synchronization import Synchronization
     from warrener.client.sync_client import Client
-    from warrener.formats.json_utils import Json
     from warrener.local.run_summary import RunSummary
     from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -175,12 +174,12 @@ def _list_requested(
             paths += (posixpath.join(to, name) for name in results)
             directories.append(to)
         if definition is not None and "selection" in fields:  # The user has named these, so they come back as they are.
-            written = [pattern for patterns, _ in _iter_project_outputs(definition, run.params) for pattern in patterns]
+            written = [pattern for patterns, _ in _iter_project_outputs(definition, run) for pattern in patterns]
             names += (name for name in results if any(is_selected(name, pattern) for pattern in written))
     elif definition is None:
         notify("warning: the workflow is too large to find its results here; to get them, repeat `warrener run`")
     elif not fields.get("publish"):
-        for patterns, read in _iter_project_outputs(definition, run.params):
+        for patterns, read in _iter_project_outputs(definition, run):
             outputs = (path for pattern in patterns for path in files.match(pattern))
             names += (path for path in outputs if not any(is_selected(path, pattern) for pattern in read))
     paths += (posixpath.join(found.directory, name) for name in names)
@@ -196,15 +195,13 @@ def _list_reported(client: Client, run: RunDetailView) -> list[str]:
     return []
 
 
-def _iter_project_outputs(
-    definition: WorkflowDefinition, params: Mapping[str, Json]
-) -> Iterator[tuple[list[str], list[str]]]:
+def _iter_project_outputs(definition: WorkflowDefinition, run: RunDetailView) -> Iterator[tuple[list[str], list[str]]]:
     """Yield, for each job in the project, the patterns of its outputs and of what the tasks after it read."""
     from warrener.workflows.planning.item_paths import ItemPath
     from warrener.workflows.planning.plan import RunAttributes
     from warrener.workflows.spec.job_files import list_paths
 
-    plan = definition.plan(params, run=RunAttributes("0" * 16, ""))
+    plan = definition.plan(run.params, run=RunAttributes(run.first_run or run.id, run.owner, run.logical_time))
     templates = definition.task_templates
 
     def render(n: int, field: str) -> list[str]:

@@ -263,6 +263,9 @@ class RunStarter:
         """
         if not self._host or self._submitted is None or self._workflow.function is not None:
             return
+        # A run in place was checked on the host, where a forced run would stop at the outputs that are up to date.
+        if "client_directory" in self._submitted:
+            return
         try:
             view = self._client.dry_run(self._submitted, self._workflow.params, force=True, **self._options)
         except WarrenerError as error:  # The run has started, and does not depend on this.

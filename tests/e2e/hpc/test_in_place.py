@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -158,6 +159,26 @@ def test_submit_and_deploy_send_the_project(project: Project) -> None:
     write(project, "in.txt", "aa\n")
     project.run("warrener", "--on", "HPC", "deploy", "w.yaml")
     assert (project.remote_directory / "in.txt").read_text() == "aa\n"
+
+
+def test_interrupted_run_resumes_with_the_edited_source(project: Project) -> None:
+    write_chain(project, WAIT)
+    command = project.start(*RUN)
+    wait_until_sync((project.remote_home / "started").exists, timeout_s=100)
+    command.send_signal(signal.SIGINT)
+    assert "was interrupted" in command.communicate(timeout=100)[0]
+    write(project, "in.txt", "aaa\n")
+    (project.remote_home / "go").touch()
+    assert "Resuming run" in project.run(*RUN)
+    assert project.read_lines("out.txt") == ["ccc"]
+
+
+def test_result_of_a_logical_time_comes_back_and_its_cached_job_gets_no_warning(project: Project) -> None:
+    task = {"workdir": "project", "outputs": "days/{{ run.logical_time | date }}.txt", "shell": "echo 1 >{{ outputs }}"}
+    project.write("w.yaml", tasks={"a": task})
+    project.run(*RUN, "--logical-time", "2026-01-02T00:00Z")
+    assert project.read_lines("days/2026-01-02.txt") == ["1"]
+    assert "warning" not in project.run(*RUN, "--logical-time", "2026-01-02T00:00Z")
 
 
 def test_named_file_comes_back(project: Project) -> None:
