@@ -155,6 +155,7 @@ def _list_requested(
 ) -> tuple[list[str], list[str]]:
     """Return the requested results, and the directory of `publish` if it is among them, relative to the project."""
     from warrener.client.in_place.definitions import find_relative_directory
+    from warrener.files.workspace import format_names
     from warrener.workflows.planning.definition import WorkflowDefinition
 
     if definition is None and found.workflow.definition is not None:
@@ -174,14 +175,21 @@ def _list_requested(
             paths += (posixpath.join(to, name) for name in results)
             directories.append(to)
         if definition is not None and "selection" in fields:  # The user has named these, so they come back as they are.
-            written = [pattern for patterns, _ in _iter_project_outputs(definition, run) for pattern in patterns]
+            written = [pattern for job in _iter_jobs(definition, run) if job.is_in_project for pattern in job.outputs]
             names += (name for name in results if any(is_selected(name, pattern) for pattern in written))
     elif definition is None:
         notify("warning: the workflow is too large to find its results here; to get them, repeat `warrener run`")
     elif not fields.get("publish"):
-        for patterns, read in _iter_project_outputs(definition, run):
-            outputs = (path for pattern in patterns for path in files.match(pattern))
-            names += (path for path in outputs if not any(is_selected(path, pattern) for pattern in read))
+        private = list[str]()
+        for job in _iter_jobs(definition, run):
+            outputs = (path for pattern in job.outputs for path in files.match(pattern))
+            final = (path for path in outputs if not any(is_selected(path, pattern) for pattern in job.consumed))
+            (names if job.is_in_project else private).extend(final)
+        if private:
+            notify(
+                f"Not brought back, because it was made in a private directory: {format_names(private)}. Add it to "
+                f"`publish`, or use `warrener runs download {run.id} PATH`."
+            )
     paths += (posixpath.join(found.directory, name) for name in names)
     return sorted({*map(posixpath.normpath, paths)}), directories
 
@@ -195,8 +203,15 @@ def _list_reported(client: Client, run: RunDetailView) -> list[str]:
     return []
 
 
-def _iter_project_outputs(definition: WorkflowDefinition, run: RunDetailView) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield, for each job in the project, the patterns of its outputs and of what the tasks after it read."""
+class _Job(NamedTuple):
+    """The patterns of a job's outputs, and of those that are temporary or that the tasks after it read."""
+
+    outputs: list[str]
+    consumed: list[str]
+    is_in_project: bool
+
+
+def _iter_jobs(definition: WorkflowDefinition, run: RunDetailView) -> Iterator[_Job]:
     from warrener.workflows.planning.item_paths import ItemPath
     from warrener.workflows.planning.plan import RunAttributes
     from warrener.workflows.spec.job_files import list_paths
@@ -214,8 +229,9 @@ def _iter_project_outputs(definition: WorkflowDefinition, run: RunDetailView) ->
         for n in {*task.needs, *task.file_needs}:
             read.setdefault(n, []).extend(inputs)
     for task in templates:
-        if task.kind is TaskKind.JOB and task.spec.get("workdir") == "project":
-            yield render(task.n, "outputs"), [*read.get(task.n, ()), *render(task.n, "temporary")]
+        if task.kind is TaskKind.JOB:
+            consumed = [*read.get(task.n, ()), *render(task.n, "temporary")]
+            yield _Job(render(task.n, "outputs"), consumed, task.spec.get("workdir") == "project")
 
 
 class _RunFiles:

@@ -181,6 +181,15 @@ def test_result_of_a_logical_time_comes_back_and_its_cached_job_gets_no_warning(
     assert "warning" not in project.run(*RUN, "--logical-time", "2026-01-02T00:00Z")
 
 
+def test_final_output_of_a_private_job_is_named(project: Project) -> None:
+    tasks = {
+        "a": {"workdir": "project", "outputs": "a.txt", "shell": "touch a.txt"},
+        "b": {"inputs": "a.txt", "outputs": "b.txt", "shell": "cp a.txt b.txt"},
+    }
+    project.write("w.yaml", tasks=tasks)
+    assert "made in a private directory: b.txt" in project.run(*RUN)
+
+
 def test_named_file_comes_back(project: Project) -> None:
     project.run(*RUN, "middle.txt")
     assert (project.read_lines("middle.txt"), project.read_lines("out.txt")) == (["b"], [])
