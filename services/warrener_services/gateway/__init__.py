@@ -1,1 +1,4 @@
-"""The gateway service, which provides the REST API for submitting, inspecting and controlling runs."""
+"""The gateway service: the HTTP server through which users reach the control plane.
+
+`routes/` has the REST API, `web/` has the web UI, and `permissions.py` gives the role that each route or page requires.
+"""

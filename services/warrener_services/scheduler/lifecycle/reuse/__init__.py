@@ -1,4 +1,6 @@
-"""Carries out what `control_plane.cache.resolve` decides for cached tasks: hits, misses, and waits for other tasks.
+"""Carries out what `control_plane.cache.resolve` decides for cached tasks.
+
+A task is a hit or a miss, or it waits for another task.
 
 **A miss** costs nothing but its own dispatch. It takes a lease in the commit of that dispatch, and its result is stored
 in the commit of its report, which has the digest of its inputs. A lease lasts only while an attempt is in flight, so a
