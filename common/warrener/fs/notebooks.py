@@ -16,7 +16,7 @@ NOTEBOOK_SUFFIX = ".ipynb"
 _SKIPPED_TAGS = frozenset({"skip-execution", "snakemake-job-properties"})
 """The tags of the cells that a job does not execute; see `warrener_notebook.py`."""
 _TIMING_PATTERN = re.compile(r"^([ \t]*)%time[ \t]+", re.MULTILINE)
-_MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w, ]+=[ \t]*)?[%!](?=[%!./\w]| +[./a-z])(.*)", re.MULTILINE)
+_MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w,][\w, ]*=[ \t]*)?[%!](?=[%!./\w]| +[./a-z])(.*)", re.MULTILINE)
 _FOREIGN_CELL_PATTERN = re.compile(r"\s*%%(?!time|capture|prun)")
 _WORD_PATTERN = re.compile(r"""[^\s"'(),;<>|=]+""")
 
