@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     )
     from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
+    from warrener.sdk.snakefile.controller import run_snakefile
 
 __all__ = [
     "AsyncClient",
@@ -93,6 +94,7 @@ __all__ = [
     "last_progress",
     "now",
     "progress",
+    "run_snakefile",
     "shell",
     "sleep",
     "task",
@@ -106,6 +108,7 @@ _EXPORT_MODULES = {
     "Client": "warrener.client.sync_client",
     "Executor": "warrener.sdk.executor",
     "RunRequest": "warrener.api.runs",
+    "run_snakefile": "warrener.sdk.snakefile.controller",
     **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),
     **dict.fromkeys(
         ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait", "wait_for"),

@@ -24,7 +24,7 @@ _SECTIONS = {
         "task", "sdk.options.TaskOptions", "sdk.decorators.TaskFunction",
         "workflow", "sdk.options.WorkflowOptions", "sdk.decorators.WorkflowFunction",
         "shell", "Future", "as_completed", "wait", "now", "sleep", "approve", "wait_for", "current_run",
-        "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress",
+        "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress", "run_snakefile",
     ),
     "Clients": ("Client", "client.sync_client.Run", "client.sync_client.Call", "RunRequest", "AsyncClient"),
     "Running functions elsewhere": ("Executor",),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import ValidationProblem, format_problems
+from warrener.fs.python_projects import is_snakefile
 from warrener.packaging.uploads import Upload
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import load_workflow, set_directory
@@ -90,11 +91,10 @@ def load_workflow_file(
     """
     if path.is_dir():
         raise InvalidWorkflowError([f"{path}: is a directory; specify a workflow file"])
-    if path.name.lower() == "snakefile" or path.suffix in (".smk", ".snakefile"):
+    if is_snakefile(path):
         message = (
-            f"{path}: is a Snakemake workflow, but Warrener reads YAML and Python. To run it unchanged, use "
-            "`snakemake --executor warrener --jobs 8` (see docs/how-to/run-snakemake.md). To move it to Warrener, "
-            "see docs/coming-from/snakemake.md"
+            f"{path}: is a Snakemake workflow, which only `warrener run` takes. To deploy or submit it, call "
+            "run_snakefile in a Python workflow; see docs/how-to/run-snakemake.md"
         )
         raise InvalidWorkflowError([message])
     if path.suffix == PYTHON_SUFFIX:
@@ -223,6 +223,22 @@ def load_python_workflow(
         definition, built.package, directory, built.params, workflow, built.work, builder.directory, built.local_tasks,
         state_key=caller.key if caller else "",
     )  # fmt: skip
+
+
+def load_built_in_workflow(
+    workflow: WorkflowFunction[..., Any],
+    directory: Path,
+    arguments: Mapping[str, Any],
+    overrides: Mapping[str, Json],
+    *,
+    is_remote: bool,
+) -> LoadedWorkflow:
+    """Load a workflow of the SDK for a run in a user's directory. `overrides` replace its top-level fields."""
+    from warrener.packaging.python_definitions import DefinitionBuilder
+
+    built = DefinitionBuilder(workflow, directory).build(arguments, is_remote=is_remote)
+    definition = WorkflowDefinition.parse({**set_directory(built.definition, directory), **overrides})
+    return LoadedWorkflow(definition, built.package, directory, built.params, workflow, project=directory)
 
 
 def has_driver(definition: Mapping[str, Json]) -> bool:

@@ -32,3 +32,8 @@ def is_local_path(path: Path) -> bool:
     """Return whether a path lies outside the standard library and the installed packages."""
     is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
     return not (is_installed or any(path.is_relative_to(sysconfig.get_path(key)) for key in ("stdlib", "platstdlib")))
+
+
+def is_snakefile(path: Path) -> bool:
+    """Return whether a workflow file is named like one of Snakemake's. Its project is the current directory."""
+    return path.name.lower() == "snakefile" or path.suffix in (".smk", ".snakefile")

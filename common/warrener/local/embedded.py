@@ -21,7 +21,7 @@ from warrener.config.config_file import Configuration, load_configuration
 from warrener.config.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.target_address import LOCAL_TYPE, describe_target
 from warrener.core.errors import InvalidSettingsError, WarrenerError
-from warrener.fs.python_projects import find_project_root
+from warrener.fs.python_projects import find_project_root, is_snakefile
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -236,6 +236,8 @@ def _is_second_interrupt(error: BaseException | None) -> bool:
 
 def find_project_directory(file: Path) -> Path:
     """Return the directory whose server runs the workflows of a file, without loading the file."""
+    if is_snakefile(file):
+        return Path.cwd()
     file = file.absolute()
     return find_project_root(file) if file.suffix == ".py" else file.parent
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -15,8 +14,8 @@ from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError, Not
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.manifest import is_selected
 from warrener.local.published_files import list_published_files
+from warrener.model.run_states import RunState
 from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.model.task_states import TaskState
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView, RunView
@@ -25,9 +24,6 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
     from warrener.local.run_summary import RunSummary
     from warrener.workflows.planning.definition import WorkflowDefinition
-
-_REPORTING_TASK = "snakemake"
-"""The task whose output `{"results": [PATH, ...]}` names further results."""
 
 
 class InPlaceRun(NamedTuple):
@@ -195,12 +191,14 @@ def _list_requested(
 
 
 def _list_reported(client: Client, run: RunDetailView) -> list[str]:
-    with suppress(NotFoundError):
-        if client.get_task(run.id, _REPORTING_TASK).state == TaskState.SUCCEEDED:
-            output = client.get_output(run.id, _REPORTING_TASK)
-            results = output.get("results") if isinstance(output, dict) else None
-            return [path for path in results if isinstance(path, str)] if isinstance(results, list) else []
-    return []
+    """Return the paths of a workflow function that has returned `{"results": [PATH, ...]}`, as a Snakefile's does."""
+    if run.state != RunState.SUCCEEDED or not any(task.is_workflow_function for task in run.tasks):
+        return []
+    from warrener.local.results import load_run_result
+
+    value = load_run_result(client, run.id)
+    results = value.get("results") if isinstance(value, dict) else None
+    return [str(path) for path in results if isinstance(path, str | Path)] if isinstance(results, list) else []
 
 
 class _Job(NamedTuple):

@@ -164,9 +164,13 @@ class CallerOptions(NamedTuple):
 
 
 class DefinitionBuilder:
-    """Builds the definition of one workflow. Every method raises `InvalidWorkflowError` with the user's line."""
+    """Builds the definition of one workflow. Every method raises `InvalidWorkflowError` with the user's line.
 
-    def __init__(self, workflow: WorkflowFunction[..., Any]) -> None:
+    A workflow that is a part of the SDK has no file to be packaged, and needs `built_in_directory` to work in.
+    """
+
+    def __init__(self, workflow: WorkflowFunction[..., Any], built_in_directory: Path | None = None) -> None:
+        self._built_in_directory = built_in_directory
         self._changed_files = find_changed_modules()
         self._workflow = workflow
         self._settings = workflow.settings
@@ -185,13 +189,13 @@ class DefinitionBuilder:
     def file(self) -> Path | None:
         """The file that defines the workflow, or None in a notebook or the REPL."""
         namespace = inspect.unwrap(self._workflow.function).__globals__
-        file = namespace.get("__file__")
+        file = None if self._built_in_directory else namespace.get("__file__")
         return Path(file).absolute() if file and (file in self._changed_files or Path(file).is_file()) else None
 
     @property
     def directory(self) -> Path:
         """The workflow's directory."""
-        return find_project_root(self.file)
+        return self._built_in_directory or find_project_root(self.file)
 
     def declare_params(self, *, has_shapes: bool = False) -> dict[str, ParamSpec]:
         """Return the parameters that the signature declares, optionally with the types of what is inside them."""

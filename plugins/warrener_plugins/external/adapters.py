@@ -29,7 +29,7 @@ from warrener.formats.redaction import is_secret_reference
 from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
 from warrener.messages.sensors import SensorResult
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
-from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
+from warrener.sdk.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 
 
 class ExternalJobStateMapping(BaseModel):

@@ -24,7 +24,7 @@ from warrener.runner.files import FILE_TYPE, REGULAR, parse_spec, write_all, wri
 from warrener.runner.job import ERRNO_MESSAGES, JobRunner
 from warrener.runner.output import JobOutputRecorder
 from warrener.runner.processes import RECEIVED_SIGNALS, send_signal, set_up_process
-from warrener.targets.redaction import SecretRedactor, StreamRedactor
+from warrener.sdk.redaction import SecretRedactor, StreamRedactor
 
 # pathlib is slow to import.
 # ruff: noqa: PTH103, PTH104, PTH118, PTH120, PTH123, PTH208

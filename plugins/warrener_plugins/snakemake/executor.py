@@ -97,21 +97,20 @@ class Executor(RemoteExecutor):
         return shlex.quote(super().get_python_executable())
 
     def run_job(self, job: Any) -> None:
+        from warrener.sdk.snakefile.job_identity import get_rule, get_wildcards
         from warrener_plugins.snakemake.tasks import build_task
 
         invocation = self._invocation
         if not invocation.run:
             self._call(invocation.start, self.envvars())
-        rule = str(job.groupid if job.is_group() else job.name)
-        members = job.jobs if job.is_group() else [job]
-        wildcards = min([*(member.wildcards_dict or {}).items()] for member in members)
-        name = self._namer.create_name(rule, dict(wildcards), job.attempt)
+        rule = get_rule(job)
+        name = self._namer.create_name(rule, get_wildcards(job), job.attempt)
         script = invocation.get_script_path(name)
         self.write_jobscript(job, script)
         argv = ["bash", str(script)]
         if invocation.envvars_file is not None:
             python = super().get_python_executable()
-            argv = [python, "-m", "warrener_plugins.snakemake.envvars", str(invocation.envvars_file), *argv]
+            argv = [python, "-m", "warrener.sdk.snakefile.envvars", str(invocation.envvars_file), *argv]
         task = self._call(build_task, argv, rule, invocation.choose_cpus(job.threads), dict(job.resources.items()))
         # This marks the outputs as incomplete, which must happen before the job can start.
         self.report_job_submission(SubmittedJobInfo(job, f"{invocation.run}/{name}", {"name": name, "task": task}))

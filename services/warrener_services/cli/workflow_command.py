@@ -7,17 +7,22 @@ import json
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from typer.core import TyperCommand, TyperOption
 
 from warrener.core.errors import WarrenerError
+from warrener.fs.python_projects import is_snakefile
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
 
 if TYPE_CHECKING:
     from warrener.formats.json_utils import Json
     from warrener.workflows.spec.params import ParamSpec
 
+SNAKEMAKE_OPTIONS_KEY = "warrener.snakemake_options"
+"""If `run` has got a Snakefile, this key of the context's `meta` has the options for Snakemake."""
 _FILE_KEY = "warrener.workflow_file"
 _PAIR_PATTERN = re.compile(r"[\w.-]+=")
 _MAX_DEFAULT_LENGTH = 60
@@ -38,6 +43,10 @@ class WorkflowCommand(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing:  # Shell completion uses resilient parsing.
+            own, passed = self._split_options(ctx, args)
+            if self.name == "run" and any(is_snakefile(Path(file)) for file in self._list_arguments(ctx, own)[:1]):
+                ctx.meta[SNAKEMAKE_OPTIONS_KEY] = passed
+                return super().parse_args(ctx, own)
             arguments = self._list_arguments(ctx, args)
             ctx.meta[_FILE_KEY] = arguments[0] if arguments else None
             takes_more = any(param.nargs < 0 for param in self.params)
@@ -45,10 +54,32 @@ class WorkflowCommand(TyperCommand):
                 ctx.fail(f"Got an unexpected argument: {pair}\nHint: {suggest_param_option(pair)}")
         return super().parse_args(ctx, args)
 
+    def _index_options(self, ctx: Any) -> dict[str, TyperOption]:
+        declared = (param for param in self.get_params(ctx) if isinstance(param, TyperOption))
+        return {name: param for param in declared for name in (*param.opts, *param.secondary_opts)}
+
+    def _split_options(self, ctx: Any, args: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Separate this command's arguments from unknown options with their values, and from all that follows `--`."""
+        options = self._index_options(ctx)
+        own: list[str] = []
+        passed: list[str] = []
+        current = own
+        remaining = iter(args)
+        for arg in remaining:
+            name = arg.partition("=")[0] if arg.startswith("--") else arg[:2]
+            if arg == "--":
+                passed += remaining
+            elif name in options:
+                current = own
+                own += [arg, *islice(remaining, arg == name and not options[name].is_flag)]
+            else:
+                current = passed if arg.startswith("-") else current
+                current.append(arg)
+        return own, passed
+
     def _list_arguments(self, ctx: Any, args: Sequence[str]) -> list[str]:
         """Return the positional arguments. An unknown long option is a usage error."""
-        declared = (param for param in self.get_params(ctx) if isinstance(param, TyperOption))
-        options = {name: param for param in declared for name in (*param.opts, *param.secondary_opts)}
+        options = self._index_options(ctx)
         arguments: list[str] = []
         remaining = iter(args)
         for arg in remaining:

@@ -26,9 +26,9 @@ from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.sdk.job_protocol import JobAnswer
+from warrener.sdk.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.function_pools import IMPORT_TIMEOUT_S
-from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.building.job_builder import MISSING_ENVIRONMENT_MESSAGE
 

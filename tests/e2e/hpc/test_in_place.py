@@ -213,13 +213,17 @@ def test_rerun_sends_the_corrected_script(project: Project) -> None:
     assert project.read_lines("out.txt") == ["again"]
 
 
-def test_results_that_snakemake_reports_come_back_unless_they_are_outside_the_project(project: Project) -> None:
-    def write_workflow(path: str) -> None:
-        shell = f"""mkdir -p plots/a; echo 1 >plots/a/b.svg; echo '{{"results": ["{path}"]}}' >$WARRENER_OUTPUT"""
-        project.write("w.yaml", tasks={"snakemake": {"workdir": "project", "shell": shell}})
+def test_results_that_a_workflow_function_returns_come_back_unless_they_are_outside_the_project(project) -> None:
+    source = """
+from warrener import shell, workflow
 
-    write_workflow("plots")
-    project.run(*RUN)
+@workflow(driver={"workdir": "project"})
+def w(path: str):
+    shell.options(workdir="project")("mkdir -p plots/a; echo 1 >plots/a/b.svg")
+    return {"results": [path]}
+"""
+    write(project, "w.py", source)
+    run = ("warrener", "run", "w.py", "--on", "HPC", "-p")
+    project.run(*run, "path=plots")
     assert project.read_lines("plots/a/b.svg") == ["1"]
-    write_workflow("../outside")
-    assert "../outside: it is not among the files of the project" in project.run(*RUN, exit_code=2)
+    assert "../outside: it is not among the files of the project" in project.run(*run, "path=../outside", exit_code=2)

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from warrener.model.ids import AttemptRef, RunId
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import JobOutputChunk
-from warrener.targets.redaction import SecretRedactor
 from warrener_services.job_submission.attempts import logs as whole_logs
 from warrener_services.job_submission.attempts.logs import FullLogStore
 

@@ -8,10 +8,10 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets import attempt_creation
 from warrener.targets.base import JobFinished, JobLost
 from warrener.targets.output_reader import LocalOutputReader
-from warrener.targets.redaction import SecretRedactor
 from warrener_services.job_submission.outcome import get_job_output
 
 NOTHING_SECRET = SecretRedactor([])

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.secrets import read_secret
+from warrener.sdk.redaction import SecretRedactor, StreamRedactor
 from warrener.sdk.storage import ConstantStore
 from warrener.sdk.values.serialization import Encoder
-from warrener.targets.redaction import SecretRedactor, StreamRedactor
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -43,7 +43,8 @@ class CallNames:
     def name_call(self, request: Request) -> str:
         """Return the name of a call that is not part of a map."""
         base = self._get_base_name(request)
-        key = "" if request.options.get("name") else self._get_output_key(request)
+        options: Mapping[str, Any] = request.options  # Only the jobs of a Snakefile have an `item`.
+        key = options.get("item", "") if options.get("name") else self._get_output_key(request)
         return self.make_item_name(self._qualify(base), key) if key else self.make_name(base)
 
     def name_map(self, first: Request) -> str:

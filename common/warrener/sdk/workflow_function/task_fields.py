@@ -219,7 +219,7 @@ class FieldBuilder:
                for name in SOFTWARE_OPTIONS if (value := get(name))},
             **{name: False for name in ENVIRONMENT_OPTIONS if get(name) is False},
             "env": map_leaves(env, escape) | secrets,
-            "resources": to_json({name: get(name) for name in ("cpus", "memory", "gpus", "disk")}),
+            "resources": to_json({name: get(name) for name in ("cpus", "memory", "gpus", "disk", "nodes", "tasks")}),
             **{name: to_json(get(name)) for name in ("target", "target_options", "workdir", "input_mode")},
             "old_outputs": get("old_outputs"),
         })  # fmt: skip

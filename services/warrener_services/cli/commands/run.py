@@ -42,7 +42,7 @@ from warrener_services.cli.options import (
     select_host,
     select_profile_host,
 )
-from warrener_services.cli.workflow_command import WorkflowCommand, is_pair, suggest_param_option
+from warrener_services.cli.workflow_command import SNAKEMAKE_OPTIONS_KEY, WorkflowCommand, is_pair, suggest_param_option
 from warrener_services.cli.working_directory import check_working_directory
 
 if TYPE_CHECKING:
@@ -52,6 +52,14 @@ if TYPE_CHECKING:
     from warrener.local.runner import FinishedRun
     from warrener.workflows.planning.definition import WorkflowDefinition
 
+_SNAKEFILE = "a Snakefile"
+_EXCLUSIONS = {
+    "--publish-partial": ("--detach", "--in-process"),
+    "--touch": ("--force", "--check-inputs", "--detach", "--in-process", "--publish-partial"),
+    "--in-process": ("--dry-run", "--check-inputs", "--detach", "--json", "--on", "--target", "--dir"),
+    "--dry-run": ("--detach",),
+    _SNAKEFILE: ("--in-process", "--check-inputs", "--publish-partial", "--env", "--dir"),
+}
 _EPILOG = """
 [bold]A first workflow, hello.yaml[/bold]
   workflow: hello
@@ -70,6 +78,7 @@ _EPILOG = """
   warrener run variants.yaml --target slurm+ssh://hpc
   warrener run variants.yaml --on hpc --target slurm --detach
   warrener run etl.py:daily_sales -p day=2026-11-21
+  warrener run Snakefile results/all.vcf --keep-going
   warrener run variants.yaml --detach       # continue in the background
 
 The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an option is invalid, and 130 after Ctrl-C.
@@ -127,29 +136,37 @@ def run(
     tag: TagOption = None,
     note: NoteOption = "",
 ) -> None:
-    """Run a YAML or Python workflow to its end.
+    """Run a YAML or Python workflow, or a Snakefile, to its end.
 
     No server has to be started. Unless one is configured or running, the state is kept in .warrener/ beside a YAML
     file, or in the root of a Python file's project: the nearest directory with a warrener.toml or a pyproject.toml.
 
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
+
+    A Snakefile runs unchanged in the current directory. -p sets its config, and unknown options go to Snakemake.
     """
     from warrener.local.embedded import find_project_directory, is_target_remote, start_early
 
     select_host(on)
-    if publish_partial and (detach or in_process):
-        raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
-    if touch and (force or check_inputs or detach or in_process or publish_partial):
-        raise InvalidRequestError(
-            "--touch cannot be combined with --force, --check-inputs, --detach, --in-process or --publish-partial"
-        )
+    passed = ctx.meta.get(SNAKEMAKE_OPTIONS_KEY)
+    _check_combinations({
+        "--publish-partial": publish_partial, "--touch": touch, "--in-process": in_process, "--dry-run": dry_run,
+        "--detach": detach, "--force": force, "--check-inputs": check_inputs, "--json": as_json, "--on": on,
+        "--target": target, "--dir": code_dir, "--env": env, _SNAKEFILE: passed is not None,
+    })  # fmt: skip
+    snakefile = None
+    if passed is not None:
+        from warrener_services.cli.snakefiles import read_snakefile_request
+
+        snakefile = read_snakefile_request(
+            file, outputs or [], passed, pairs=param or [], params_files=params or [], jobs=jobs, target=target,
+            profile=profile, dry_run=dry_run, force=force, touch=touch,
+        )  # fmt: skip
+        if dry_run and not is_target_remote(Path.cwd(), profile, target) and (code := snakefile.run_dry()) is not None:
+            raise typer.Exit(code)
+        dry_run, touch, outputs = False, False, None  # Snakemake sees to these.
     select = _build_selector(file, outputs or [], force=force, touch=touch) if outputs or touch else None
     if in_process:
-        if dry_run or detach or as_json or on or target or code_dir or check_inputs:
-            raise InvalidRequestError(
-                "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --on, --target "
-                "or --dir"
-            )
         raise typer.Exit(_run_in_process(file, param or [], params or []))
     # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a
     # dry run would then replace that server.
@@ -165,8 +182,6 @@ def run(
         import_module("warrener.local.runner")
 
     skip_collection_at_exit()
-    if dry_run and detach:
-        raise InvalidRequestError("--dry-run and --detach cannot be combined")
     options: dict[str, Any] = {
         "force": force and not outputs,
         "logical_time": None if logical_time is None else parse_datetime(logical_time),
@@ -177,11 +192,15 @@ def run(
         "note": note,
     }
     options |= {"check_inputs": check_inputs} if check_inputs or touch else {}  # Otherwise the setting decides.
-    is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
+    directory = Path.cwd() if snakefile else Path(file).absolute().parent
+    is_remote = is_target_remote(directory, profile, target)
     if is_remote and profile and not on:
-        select_profile_host(Path(file).absolute().parent, profile)
-    workflow = read_workflow(file, code_dir, env, param or [], params or [], is_remote=is_remote, select=select)
-    check_working_directory(workflow.function, workflow.params, "run", file)
+        select_profile_host(directory, profile)
+    if snakefile is None:
+        workflow = read_workflow(file, code_dir, env, param or [], params or [], is_remote=is_remote, select=select)
+        check_working_directory(workflow.function, workflow.params, "run", file)
+    else:
+        workflow = snakefile.load(is_remote=is_remote)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
     options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
     options |= {"choose": choose} if choose else {}
@@ -191,19 +210,33 @@ def run(
     print_schedule_hint(workflow)
     options |= {"jobs": jobs, "profile": profile}
     if detach:
-        from warrener.local.run_progress.printer import ProgressPrinter
-        from warrener.local.runner import start_detached
-
-        on_progress = None if quiet else ProgressPrinter()
-        link_stream = None if quiet or as_json else sys.stderr
-        started, prefix = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
-        print_submitted_run(started.id, started.key, is_new=started.is_new, command_prefix=prefix, as_json=as_json)
-        return
+        raise typer.Exit(_start_detached(workflow, options, as_json=as_json, quiet=quiet))
     if touch:
         from warrener_services.cli.touch import run_touch
 
         raise typer.Exit(run_touch(workflow, options, as_json=as_json, quiet=quiet))
     raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial))
+
+
+def _check_combinations(given: Mapping[str, object]) -> None:
+    for option, (*others, last) in _EXCLUSIONS.items():
+        if given[option] and any(given[other] for other in (*others, last)):
+            raise InvalidRequestError(
+                f"{option} cannot be combined with {', '.join(others)} or {last}"
+                if others
+                else f"{option} and {last} cannot be combined"
+            )
+
+
+def _start_detached(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool) -> int:
+    from warrener.local.run_progress.printer import ProgressPrinter
+    from warrener.local.runner import start_detached
+
+    on_progress = None if quiet else ProgressPrinter()
+    link_stream = None if quiet or as_json else sys.stderr
+    started, prefix = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
+    print_submitted_run(started.id, started.key, is_new=started.is_new, command_prefix=prefix, as_json=as_json)
+    return 0
 
 
 def _build_selector(file: str, outputs: list[str], *, force: bool, touch: bool) -> Selector:
@@ -331,6 +364,8 @@ def _handle_partial_results(done: FinishedRun, *, publish: bool) -> tuple[RunSum
 def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
     from warrener.client.workflow_files import has_driver
 
+    if workflow.function and workflow.function.__module__.startswith("warrener."):
+        return "To try again, repeat the command. Snakemake keeps what has finished."
     if not has_driver(workflow.definition.definition):
         return "To try again, repeat the command. Cached results are reused."
     return (

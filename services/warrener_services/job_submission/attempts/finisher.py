@@ -17,6 +17,7 @@ from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.runtime.crash_points import crash_point
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import (
     Job,
     JobFinished,
@@ -26,7 +27,6 @@ from warrener.targets.base import (
     LeaseEnforcingTarget,
     Target,
 )
-from warrener.targets.redaction import SecretRedactor
 from warrener.workflows.command_words import list_stderr_targets
 from warrener_services.job_submission.attempts.cancellation import (
     await_uninterrupted,

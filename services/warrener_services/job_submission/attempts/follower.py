@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import (
     JobActive,
     JobFinished,
@@ -19,7 +20,6 @@ from warrener.targets.base import (
     JobOutputReader,
     JobStatusUnknown,
 )
-from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.attempts.logs import JobLogFollower
 from warrener_services.job_submission.attempts.poller import JobStatusPoller

@@ -18,8 +18,8 @@ from typing import Final, Literal
 from warrener.fs.safe_io import get_filesystem_time_s, open_atomic_writer, open_directory, open_regular_file
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, FullLogChunk, FullLogPage
 from warrener.model.ids import AttemptRef
+from warrener.sdk.redaction import SecretRedactor, StreamRedactor
 from warrener.targets.base import JobOutputReader
-from warrener.targets.redaction import SecretRedactor, StreamRedactor
 from warrener.worker.executor import AssignedAttempt
 
 MAX_LOG_BYTES: Final = 128 * 1024 * 1024

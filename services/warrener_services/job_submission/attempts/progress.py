@@ -19,8 +19,8 @@ from warrener.model.attempt_progress import (
     parse_progress_line,
     update_progress,
 )
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import JobActive, JobFinished, JobLost, JobOutputReader, JobStatusUnknown
-from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 
 T = TypeVar("T")

@@ -21,6 +21,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.state_keys import decrypt_keys
 from warrener.model.ids import AttemptRef
 from warrener.runtime.crash_points import crash_point
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import (
     EnvironmentProvidingTarget,
     Job,
@@ -31,7 +32,6 @@ from warrener.targets.base import (
     Target,
 )
 from warrener.targets.local import LocalTarget
-from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.attempts.cancellation import (

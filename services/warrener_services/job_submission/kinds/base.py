@@ -12,8 +12,8 @@ from warrener.files.base import WaitReporter
 from warrener.files.manifest import Entry
 from warrener.formats.json_utils import Json
 from warrener.messages.dispatches import Dispatch
+from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload
-from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.outcome import UsedFiles

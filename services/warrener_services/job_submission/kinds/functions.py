@@ -56,10 +56,10 @@ from warrener.sdk.encoding import (
     iter_references,
 )
 from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
+from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.watching.path_marks import UPDATE
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
-from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
 from warrener.workflows.job_inputs import SourceReader

@@ -16,10 +16,10 @@ import pytest
 from openpyxl import Workbook
 
 from warrener.sdk.encoding import strip_previews
+from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ConstantStore
 from warrener.sdk.values.previews import add_previews
 from warrener.sdk.values.serialization import Encoder
-from warrener.targets.redaction import SecretRedactor
 from warrener_services.gateway.storage.run_reader import FileStart
 from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import Preview, preview_file, preview_value

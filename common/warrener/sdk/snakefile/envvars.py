@@ -1,4 +1,4 @@
-"""Runs a job with Snakemake's `envvars`: `python -m warrener_plugins.snakemake.envvars FILE COMMAND...`.
+"""Runs a job with Snakemake's `envvars`: `python -m warrener.sdk.snakefile.envvars FILE COMMAND...`.
 
 The values are often secrets, so they travel in a private JSON file instead of the task. They are also redacted from the
 job's output, which is stored in the database, and in which Snakemake prints every command that fails.
@@ -12,11 +12,11 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import IO
 
-from warrener.targets.redaction import SecretRedactor, StreamRedactor
+from warrener.sdk.redaction import SecretRedactor, StreamRedactor
 
 _MIN_SECRET_CHARS = 4
 """Redacting a shorter value, such as a number of threads, would make the log unreadable."""
@@ -24,15 +24,22 @@ _DRAIN_TIMEOUT_S = 5.0
 """How long to wait for the end of the output, which a background process of the job may keep open."""
 
 
-def run_with_envvars(file: Path, argv: Sequence[str]) -> int:
-    """Run a command with the variables in a file, and return its exit code as a shell would."""
+def select_secrets(values: Iterable[str]) -> list[str]:
+    """Return those values of `envvars` that are to be redacted."""
+    return [value for value in values if len(value) >= _MIN_SECRET_CHARS]
+
+
+def run_with_envvars(file: Path, argv: Sequence[str], descriptors: Sequence[int] = ()) -> int:
+    """Run a command with the variables in a file, and some open files. Return its exit code as a shell would."""
     try:
         values: dict[str, str] = json.loads(file.read_bytes())
     except OSError as error:
         sys.exit(f"Cannot read Snakemake's envvars: {error}. Jobs must run as you, and share your working directory.")
-    redactor = SecretRedactor(value for value in values.values() if len(value) >= _MIN_SECRET_CHARS)
+    redactor = SecretRedactor(select_secrets(values.values()))
     signal.signal(signal.SIGTERM, lambda *_: None)  # The job gets the signal too, and may still have output.
-    job = subprocess.Popen(argv, env=os.environ | values, stdout=subprocess.PIPE, stderr=subprocess.PIPE)  # noqa: S603
+    job = subprocess.Popen(  # noqa: S603
+        argv, env=os.environ | values, stdout=subprocess.PIPE, stderr=subprocess.PIPE, pass_fds=descriptors
+    )
     threads = [
         threading.Thread(target=_copy, args=(source, destination, StreamRedactor(redactor)), daemon=True)
         for source, destination in ((job.stdout, sys.stdout.buffer), (job.stderr, sys.stderr.buffer))

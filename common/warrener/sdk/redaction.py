@@ -6,8 +6,8 @@ import binascii
 import codecs
 import re
 from collections.abc import Iterable, Sequence
+from typing import Any
 
-from warrener.formats.json_utils import Json
 from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, iter_secret_variants, strip_previews
 
 SECRET_IN_RESULT_MESSAGE = (
@@ -41,7 +41,7 @@ class SecretRedactor:
         cut = self.count_partial_match(text)
         return text[:-cut] + SECRET_MASK if cut >= MIN_SECRET_PART_CHARS else text
 
-    def redact_json(self, value: Json) -> Json:
+    def redact_json(self, value: Any) -> Any:
         if not self._pattern:
             return value
         if isinstance(value, str):
@@ -61,7 +61,7 @@ class SecretRedactor:
         found = self._pattern.findall(decoded) if self._pattern else []
         return any(len(secret) >= _MIN_ENCODED_CHARS for secret in found)
 
-    def withhold_result(self, result: Json) -> Json:
+    def withhold_result(self, result: Any) -> Any:
         """Return a result that may leave the job's host. If it had to be redacted, `is_in_result` still rejects it."""
         if self.redact_json(result) == result:
             return result
@@ -70,7 +70,7 @@ class SecretRedactor:
             return result
         return {**(redacted if isinstance(redacted, dict) else {}), _WITHHELD_KEY: True}
 
-    def is_in_result(self, result: Json) -> bool:
+    def is_in_result(self, result: Any) -> bool:
         """Return whether a result contains a secret. Its task must then fail, because a redacted result is wrong."""
         result = self.withhold_result(result)
         return isinstance(result, dict) and _WITHHELD_KEY in result

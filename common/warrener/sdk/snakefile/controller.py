@@ -1,0 +1,145 @@
+"""`run_snakefile`, with which a workflow function lets Snakemake decide what its run does."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from warrener.sdk.decorators import shell, workflow
+from warrener.sdk.futures import current_run
+from warrener.sdk.snakefile.conversation import Conversation, build_script
+from warrener.sdk.snakefile.session import WRAPPER, Session, close_abandoned_sessions
+from warrener.sdk.snakefile.snakemake_command import SnakemakeCommand
+from warrener.sdk.snakefile.snakemake_process import JobRequest, SnakemakeProcess, find_snakemake
+from warrener.sdk.watching.audit_events import unwatched
+
+_LOCKED_MESSAGE = (
+    "another Snakemake has locked this directory, so nothing was changed. Wait for it to end. If neither it nor any "
+    "of its jobs is running, run `snakemake --unlock`, and repeat this command with --rerun-incomplete"
+)
+_MAX_STARTS = 4
+"""How often a Snakemake that keeps being killed is started."""
+_LISTEN_S = 0.1
+_MIN_WAIT_S = 0.5
+_MAX_WAIT_S = 120.0
+"""The function cannot hear Snakemake while it waits for jobs. Each wait that brings no news doubles the next one."""
+
+
+def run_snakefile(
+    snakefile: str | os.PathLike[str] = "Snakefile",
+    targets: Sequence[str] = (),
+    *,
+    config: Mapping[str, Any] | None = None,
+    options: Sequence[str] = (),
+    report: str | None = None,
+    on_cluster: bool = False,
+) -> list[Path]:
+    """Run a Snakefile in the workflow's directory, with each of its jobs as a task of this run.
+
+    Args:
+        snakefile: The path of the Snakefile.
+        targets: The files or rules to create. The default is the Snakefile's own.
+        config: Values that are merged into its `config`.
+        options: Further arguments for Snakemake, such as `["--keep-going"]`.
+        report: The path of a report that Snakemake writes at the end, in a task of its own.
+        on_cluster: Whether the jobs run on other hosts. Otherwise they share this host's cores.
+
+    Returns:
+        The files that were asked for, relative to the workflow's directory.
+
+    Raises:
+        subprocess.CalledProcessError: If a job fails.
+        RuntimeError: If Snakemake is missing or fails for another reason, or if this is not a workflow function.
+    """
+    if not (run := current_run().id):
+        raise RuntimeError("run_snakefile needs a run; call it in a workflow function, and without --in-process")
+    conversation = Conversation(run)
+    conversation.replay()
+    command = SnakemakeCommand(snakefile, targets, config or {}, options, on_cluster=on_cluster)
+    if conversation.end is None:
+        with unwatched():  # The guards for a function's side effects would take these for a repetition.
+            conversation.finish(**_run_to_end(run, command, conversation))
+    assert conversation.end is not None
+    if "error" in conversation.end:
+        failures = [conversation.failures.get(fingerprint) for fingerprint in conversation.end["jobs"]]
+        raise next(filter(None, failures), RuntimeError(conversation.end["error"]))
+    if report:
+        (program, *prefix), args = conversation.end["command"]
+        write_report = shell.options(name="report", target="local", workdir="project", cache=False)
+        write_report(build_script(program), args=[*prefix, f"--report={report}", *args], outputs=Path(report))
+    return [*map(Path, conversation.end["results"])]
+
+
+@workflow(driver={"workdir": "project"})
+def snakemake(
+    snakefile: str, targets: list[str], config: dict[str, Any], options: list[str], report: str | None,
+    *, on_cluster: bool,
+) -> dict[str, list[str]]:  # fmt: skip
+    """Runs a Snakefile."""
+    results = run_snakefile(snakefile, targets, config=config, options=options, report=report, on_cluster=on_cluster)
+    return {"results": [*map(str, results)]}
+
+
+def _run_to_end(run: str, command: SnakemakeCommand, conversation: Conversation) -> dict[str, Any]:
+    """Start Snakemake until it ends by itself. Return its `results` and `command`, or an `error` and its `jobs`."""
+    program = find_snakemake()
+    for _ in range(_MAX_STARTS):
+        if not command.is_dry_run:
+            close_abandoned_sessions(run)
+        conversation.failures.clear()
+        session = Session(run)
+        code = -1
+        try:
+            # Forcing the finished jobs brings them to the executor, which lets Snakemake record how they were made.
+            forced = [] if command.is_dry_run else session.take_finished_jobs()
+            process = SnakemakeProcess(program, command.build_args(forced), session.directory, session.lock)
+            try:
+                results = _serve(process, session, conversation)
+            finally:
+                code = process.stop()
+            conversation.wait_for_all()
+            if code == 0:
+                session.forget_finished_jobs()
+                session.note_success()
+                return {"results": results, "command": [program, command.build_args()]}
+            error = process.describe_failure()
+            if session.has_foreign_locks and ("LockException" in error or "IncompleteFilesException" in error):
+                error = _LOCKED_MESSAGE
+            if forced and "MissingRuleException" in error:  # Their rule may have been removed.
+                session.forget_finished_jobs()
+            elif code > 0:
+                return {"error": error, "jobs": [*conversation.failures]}
+        finally:
+            session.close(is_interrupted=code < 0)
+    return {"error": f"Snakemake was killed {_MAX_STARTS} times; its host may be short of memory", "jobs": []}
+
+
+def _serve(process: SnakemakeProcess, session: Session, conversation: Conversation) -> list[str]:
+    """Run the jobs of a Snakemake until it ends, and return the files that it was asked for."""
+    results: list[str] = []
+    has_started = False
+    wait_s = _MIN_WAIT_S
+    while not process.has_ended:
+        jobs: list[JobRequest] = []
+        for message in process.receive(_LISTEN_S):
+            jobs += message.get("jobs", ())
+            results = message.get("results", results)
+            if "started" in message:
+                has_started = True
+                session.note_snakemake_locks(message["started"])
+                process.hide_variables(message["envvars"])
+        if not has_started:
+            session.note_snakemake_locks()
+        if jobs or conversation.active:
+            wait_s = _MIN_WAIT_S if jobs else wait_s
+            ended = conversation.exchange(jobs, str(session.directory / WRAPPER), wait_s)
+            wait_s = _MIN_WAIT_S if ended else min(2 * wait_s, _MAX_WAIT_S)
+            for fingerprint, error in ended.items():
+                process.report(fingerprint, None if error is None else _describe_error(error))
+    return [os.path.relpath(path) for path in results]
+
+
+def _describe_error(error: BaseException) -> str:
+    return "\n".join([str(error), *getattr(error, "__notes__", ())])

@@ -1,0 +1,63 @@
+"""Builds Snakemake's command line."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import tempfile
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from warrener.core.system.host import count_cpus
+from warrener.sdk.snakefile.session import STATE_DIR, was_interrupted
+
+DRY_RUN_OPTION = "--dry-run"
+_CLUSTER_JOBS = 500
+
+
+class SnakemakeCommand:
+    """The arguments of `run_snakefile`, as Snakemake takes them."""
+
+    def __init__(
+        self, snakefile: str | os.PathLike[str], targets: Sequence[str], config: Mapping[str, Any],
+        options: Sequence[str], *, on_cluster: bool,
+    ) -> None:  # fmt: skip
+        if isinstance(targets, str) or isinstance(options, str):
+            raise TypeError("targets and options are lists, such as ['report.html'] and ['--keep-going']")
+        limit = [f"--jobs={_CLUSTER_JOBS}"] if on_cluster else [f"--jobs={count_cpus()}", f"--cores={count_cpus()}"]
+        self.is_dry_run = DRY_RUN_OPTION in options
+        self._options = [f"--snakefile={os.fspath(snakefile)}", *limit, *options]
+        self._targets = targets
+        self._config = config
+
+    def build_args(self, forced: Sequence[str] = ()) -> list[str]:
+        """Return the arguments, with some files that are to be created again."""
+        args = [*self._options, *(["--rerun-incomplete"] if was_interrupted() else [])]
+        if self._config:  # Snakemake's `--config` has no nested keys, and guesses types.
+            args = _add_values(args, ("--configfile", "--configfiles"), [_store_config(self._config)])
+        if forced:
+            args = _add_values(args, ("--forcerun", "-R"), forced)
+        return [*args, *(["--", *self._targets] if self._targets else [])]
+
+
+def _add_values(args: Sequence[str], names: Sequence[str], values: Sequence[str]) -> list[str]:
+    """Append values to an option that takes several. Snakemake heeds only the last use of an option."""
+    words = [word for arg in args for word in (arg.split("=", 1) if arg.partition("=")[0] in names else [arg])]
+    uses = [n for n, word in enumerate(words) if word in names]
+    if not uses:
+        return [*words, names[0], *values]
+    end = next((n for n in range(uses[-1] + 1, len(words)) if words[n].startswith("-")), len(words))
+    return [*words[:end], *values, *words[end:]]
+
+
+def _store_config(config: Mapping[str, Any]) -> str:
+    """Return the path of a private file with some values. Every job reads it, also after its Snakemake has ended."""
+    content = json.dumps(config).encode()
+    path = STATE_DIR.absolute() / f"config-{hashlib.sha256(content).hexdigest()[:16]}.json"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, draft = tempfile.mkstemp(dir=path.parent)
+    with open(descriptor, "wb") as file:
+        file.write(content)
+    os.replace(draft, path)
+    return str(path)

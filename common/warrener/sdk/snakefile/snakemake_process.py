@@ -1,0 +1,151 @@
+"""Finds and starts Snakemake, and talks to its `warrener.sdk.snakefile.executor`."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections import deque
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from importlib.machinery import PathFinder
+from pathlib import Path
+from typing import Any, TypedDict
+
+from warrener.sdk.redaction import SecretRedactor
+from warrener.sdk.snakefile.envvars import select_secrets
+
+LINK_VARIABLE = "WARRENER_SNAKEMAKE_LINK"
+MISSING_MESSAGE = (
+    "Snakemake is not installed in the project's environment; run `pip install snakemake` there, or add snakemake to "
+    "the project's uv.lock or pixi.lock"
+)
+_OLDEST_VERSION = 9
+_TAIL_LINES = 60
+_ERROR_PATTERN = re.compile(r"^(\w+(Error|Exception)\b|Error in |snakemake: error:)", re.MULTILINE)
+_DRAIN_TIMEOUT_S = 5.0
+"""How long to wait for the end of the output, which a background process of a local rule may keep open."""
+
+
+class JobRequest(TypedDict):
+    """A job that Snakemake wants to be run."""
+
+    fingerprint: str
+    rule: str
+    wildcards: list[str]
+    python: str
+    fields: dict[str, Any]
+    """The result of `convert_resources`."""
+
+
+def find_snakemake() -> list[str]:
+    """Return the command of this Python's Snakemake, or else of the one on `PATH`. Raise `RuntimeError` if none."""
+    if (spec := PathFinder.find_spec("snakemake")) and spec.origin:  # A plain directory has no origin.
+        return [sys.executable, "-m", "snakemake"]
+    if program := shutil.which("snakemake"):
+        return [program]
+    raise RuntimeError(MISSING_MESSAGE)
+
+
+def describe_unsupported(version: str) -> str:
+    """Return an error message if Warrener cannot use a version of Snakemake."""
+    major = version.partition(".")[0]
+    if not major.isdecimal() or int(major) >= _OLDEST_VERSION:
+        return ""
+    return f"Warrener needs Snakemake {_OLDEST_VERSION} or later, but found {version}; run `pip install -U snakemake`"
+
+
+class SnakemakeProcess:
+    """A running Snakemake, whose output is copied to this process's.
+
+    Args:
+        program: The result of `find_snakemake`.
+        args: Its arguments.
+        session: The directory for its job scripts.
+        lock: A descriptor that stays open for as long as it lives.
+
+    Attributes:
+        has_ended: Whether it has closed its socket.
+    """
+
+    def __init__(self, program: Sequence[str], args: Sequence[str], session: Path, lock: int) -> None:
+        self.has_ended = False
+        self._program = program
+        self._socket, theirs = socket.socketpair()
+        self._received = b""
+        self._tail = deque[str](maxlen=_TAIL_LINES)
+        self._redactor = SecretRedactor(())
+        earlier = os.environ.get("PYTHONPATH", "")
+        variables = {
+            "PYTHONPATH": os.pathsep.join(filter(None, [str(Path(__file__).parent / "plugin"), earlier])),
+            LINK_VARIABLE: json.dumps([theirs.fileno(), str(session), earlier]),
+        }
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603
+                [*program, "--executor=warrener-run", *args],
+                env=os.environ | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                pass_fds=(theirs.fileno(), lock),
+                start_new_session=True,
+            )
+        self._copier = threading.Thread(target=self._copy_output, daemon=True)
+        self._copier.start()
+
+    def hide_variables(self, names: Iterable[str]) -> None:
+        """Keep the values of some environment variables out of the further output."""
+        self._redactor = SecretRedactor(select_secrets(os.environ.get(name, "") for name in names))
+
+    def receive(self, timeout_s: float) -> list[dict[str, Any]]:
+        """Return the messages that arrive first within a time."""
+        has_exited = self._process.poll() is not None  # A forked child may keep the socket open.
+        data = b""
+        if select.select([self._socket], [], [], 0 if has_exited else timeout_s)[0]:
+            with suppress(ConnectionError):
+                data = self._socket.recv(1 << 24)
+            has_exited = True
+        self.has_ended = has_exited and not data
+        *lines, self._received = (self._received + data).split(b"\n")
+        return [json.loads(line) for line in lines]
+
+    def report(self, fingerprint: str, error: str | None) -> None:
+        """Tell it that a job has ended."""
+        with suppress(ConnectionError):
+            self._socket.sendall(json.dumps([fingerprint, error]).encode() + b"\n")
+
+    def stop(self) -> int:
+        """Kill it and its local rules, unless it has ended by itself. Return its exit code, or its negated signal."""
+        if self.has_ended:
+            self._process.wait()
+        if self._process.returncode is None or self._process.returncode < 0:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+        code = self._process.wait()
+        self._socket.close()
+        self._copier.join(_DRAIN_TIMEOUT_S)
+        return code
+
+    def describe_failure(self) -> str:
+        """Return why it has failed, after `stop`."""
+        output = "".join(self._tail).strip()
+        output = output[found.start() :] if (found := _ERROR_PATTERN.search(output)) else output
+        if "--executor" in output:  # Versions before 8 have no such option.
+            version = subprocess.run([*self._program, "--version"], capture_output=True, text=True, check=False)  # noqa: S603
+            if problem := describe_unsupported(version.stdout.strip()):
+                return problem
+        return f"Snakemake has failed: {output}"
+
+    def _copy_output(self) -> None:
+        assert self._process.stdout is not None
+        with self._process.stdout as lines:
+            for line in lines:
+                self._tail.append(self._redactor.redact_text(line.decode(errors="replace")))
+                sys.stderr.write(self._tail[-1])

@@ -1,0 +1,204 @@
+"""Runs unchanged Snakefiles with `warrener run` and the real Snakemake."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from textwrap import dedent
+
+import psutil
+import pytest
+
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
+
+pytestmark = [pytest.mark.snakemake, pytest.mark.slow]
+
+BIN = Path(__file__).parents[3] / ".warrener/snakemake/bin"
+TIMEOUT_S = 240
+BLOCKING = """
+    rule all:
+        input: "out"
+        output: "final"
+        localrule: True
+        shell: "cp out final"
+    rule slow:
+        output: "out"
+        params: word=config.get("word", "one")
+        shell:
+            "exec 9>lock; flock -n 9 || touch overlap; echo start >> starts; echo begun > out; "
+            "echo $$ > new; mv new pid; until [ -e go ] || ((SECONDS > 300)); do sleep 0.1; done; "
+            "echo {params.word} > out"
+"""
+
+
+def create_project(directory: Path, snakefile: str, **env: str) -> Terminal:
+    (directory / "Snakefile").write_text(dedent(snakefile))
+    return Terminal.create(directory, **{"PATH": f"{os.environ['PATH']}:{BIN}", **env})
+
+
+@contextmanager
+def start_blocked(terminal: Terminal, *args: str) -> Iterator[subprocess.Popen]:
+    """Start a run of `BLOCKING`, and yield its command once the job is running."""
+    with terminal.start("run", "Snakefile", *args) as command:
+        try:
+            wait_until_sync(lambda: (terminal.directory / "pid").exists() or command.poll(), timeout_s=TIMEOUT_S)
+            assert command.poll() is None, command.stdout.read()
+            yield command
+        finally:
+            (terminal.directory / "go").touch()
+            command.kill()
+
+
+def find_snakemake(terminal: Terminal) -> psutil.Process:
+    processes = psutil.process_iter(["cwd", "cmdline"])
+    here = (one for one in processes if one.info["cwd"] == str(terminal.directory))
+    (found,) = (one for one in here if "--executor=warrener-run" in one.info["cmdline"])
+    return found
+
+
+def list_leftovers(directory: Path) -> list[str]:
+    patterns = ("locks/*", "incomplete/*", "warrener/sessions/*", "warrener/finished/*", "warrener/interrupted")
+    return [str(path) for pattern in patterns for path in (directory / ".snakemake").glob(pattern)]
+
+
+def list_tasks(terminal: Terminal) -> list[str]:
+    return sorted(task["name"] for task in json.loads(terminal.check_output("status", "last", "--json"))["tasks"])
+
+
+def test_jobs_are_tasks_and_snakemake_agrees_with_the_results(tmp_path) -> None:
+    terminal = create_project(
+        tmp_path,
+        """
+        rule all:
+            input: "results/all.txt"
+        checkpoint split:
+            output: directory("parts")
+            localrule: True
+            shell: "mkdir parts; touch parts/a 'parts/b c'"
+        rule count:
+            input: "parts/{sample}"
+            output: temp("work/{sample}.txt")
+            params: quality=config["trim"]["quality"], length=config["trim"]["length"]
+            shell: "echo {wildcards.sample:q} {params.quality} {params.length} > {output:q}"
+        def list_counts(_):
+            return expand("work/{sample}.txt", sample=sorted(glob_wildcards(
+                checkpoints.split.get().output[0] + "/{sample,[^.].*}").sample))
+        rule merge:
+            input: list_counts
+            output: "results/all.txt"
+            localrule: True
+            shell: "cat {input:q} > {output}"
+        """,
+    )
+    (tmp_path / "lab.yaml").write_text("trim: {quality: 1, length: 50}")
+    args = ("run", "Snakefile", "--params", "lab.yaml", "-p", "trim.quality=20", "--printshellcmds")
+
+    assert "results/all.txt" in terminal.check_output(*args).rpartition("Returned")[2]
+
+    assert (tmp_path / "results/all.txt").read_text() == "a 20 50\nb c 20 50\n"
+    assert list_tasks(terminal) == ["count[a]", "count[b-c]", "workflow"]
+    assert list_leftovers(tmp_path) == []
+    dry_run = terminal.run(*args, "--dry-run")
+    assert "Nothing to be done" in dry_run.stdout + dry_run.stderr
+
+
+@pytest.mark.parametrize("victim", ["snakemake", "workflow function"])
+def test_job_outlives_its_controller_and_is_recorded(tmp_path, victim) -> None:
+    terminal = create_project(tmp_path, BLOCKING)
+    with start_blocked(terminal) as command:
+        snakemake = find_snakemake(terminal)
+        (snakemake if victim == "snakemake" else snakemake.parent()).kill()
+        wait_until_sync(lambda: not snakemake.is_running() or snakemake.status() == psutil.STATUS_ZOMBIE)
+        (tmp_path / "go").touch()
+        output, _ = command.communicate(timeout=TIMEOUT_S)
+
+    assert command.returncode == 0, output
+    assert [(tmp_path / name).read_text() for name in ("starts", "final")] == ["start\n", "one\n"]
+    assert list_leftovers(tmp_path) == []
+    changed = terminal.run("run", "Snakefile", "--dry-run", "-p", "word=two")
+    assert "Params have changed" in changed.stdout + changed.stderr
+
+
+def test_job_that_finished_alone_is_repeated_after_an_edit(tmp_path) -> None:
+    terminal = create_project(tmp_path, BLOCKING)
+    with start_blocked(terminal) as command:
+        find_snakemake(terminal).kill()
+        (tmp_path / "Snakefile").write_text(dedent(BLOCKING).replace('"one"', '"two"'))
+        (tmp_path / "go").touch()
+        output, _ = command.communicate(timeout=TIMEOUT_S)
+
+    assert (tmp_path / "final").read_text() == "two\n", output
+
+
+def test_cancelled_run_leaves_no_lock_and_its_rerun_completes(tmp_path) -> None:
+    terminal = create_project(tmp_path, BLOCKING)
+    with start_blocked(terminal) as command:
+        other = terminal.run("run", "Snakefile", "out")
+        assert other.returncode == 1
+        assert "another Snakemake has locked this directory" in other.stdout
+        runs = json.loads(terminal.check_output("runs", "--json"))["runs"]
+        (run,) = (run["id"] for run in runs if run["state"] == "running")
+        assert any((tmp_path / ".snakemake/locks").iterdir())
+        terminal.check_output("cancel", run)
+        command.communicate(timeout=TIMEOUT_S)
+        assert not any((tmp_path / ".snakemake/locks").iterdir())
+
+    terminal.check_output("rerun", run, "--watch")
+
+    assert (tmp_path / "final").read_text() == "one\n"
+    assert not (tmp_path / "overlap").exists()
+    assert list_leftovers(tmp_path) == []
+
+
+def test_same_command_resumes_after_ctrl_c(tmp_path) -> None:
+    terminal = create_project(tmp_path, BLOCKING)
+    with start_blocked(terminal) as command:
+        snakemake = find_snakemake(terminal)
+        command.send_signal(signal.SIGINT)
+        command.communicate(timeout=TIMEOUT_S)
+        wait_until_sync(lambda: not snakemake.is_running() or snakemake.status() == psutil.STATUS_ZOMBIE)
+
+    terminal.check_output("run", "Snakefile")
+
+    assert (tmp_path / "final").read_text() == "one\n"
+    assert not (tmp_path / "overlap").exists()
+    assert list_leftovers(tmp_path) == []
+
+
+def test_failed_job_is_the_cause_and_its_envvars_are_hidden(tmp_path) -> None:
+    snakefile = """
+        envvars: "TOKEN"
+        rule fetch:
+            output: "out"
+            params: token=os.environ["TOKEN"]
+            shell: "echo refused {params.token} >&2; exit 3"
+    """
+    terminal = create_project(tmp_path, snakefile, TOKEN="open-sesame")
+
+    done = terminal.run("run", "Snakefile")
+
+    assert done.returncode == 1
+    assert "Task fetch failed" in done.stdout
+    assert "refused ***" in done.stdout
+    assert "open-sesame" not in done.stdout + done.stderr
+    assert list_leftovers(tmp_path) == []
+
+
+def test_missing_input_is_named(tmp_path) -> None:
+    done = create_project(tmp_path, 'rule a:\n    input: "absent.csv"\n').run("run", "Snakefile")
+
+    assert done.returncode == 1
+    assert "absent.csv" in done.stdout.rpartition("Snakemake has failed")[2]
+
+
+def test_missing_snakemake_says_what_to_install(tmp_path) -> None:
+    done = create_project(tmp_path, BLOCKING, PATH=os.defpath).run("run", "Snakefile")
+
+    assert done.returncode == 1
+    assert "pip install snakemake" in done.stdout
