@@ -60,7 +60,7 @@ def run_snakefile(
     command = SnakemakeCommand(snakefile, targets, config or {}, options, on_cluster=on_cluster)
     if conversation.end is None:
         with unwatched():  # The guards for a function's side effects would take these for a repetition.
-            conversation.finish(**_run_to_end(run, command, conversation))
+            conversation.finish(**_run_to_end(command, conversation))
     assert conversation.end is not None
     if "error" in conversation.end:
         failures = [conversation.failures.get(fingerprint) for fingerprint in conversation.end["jobs"]]
@@ -79,17 +79,21 @@ def snakemake(
 ) -> dict[str, list[str]]:  # fmt: skip
     """Runs a Snakefile."""
     results = run_snakefile(snakefile, targets, config=config, options=options, report=report, on_cluster=on_cluster)
-    return {"results": [*map(str, results)]}
+    paths: dict[str, list[str]] = {}
+    for path in results:  # Only what lies in the project can come back from another host.
+        is_outside = str(path).startswith(("../", ".snakemake/"))
+        paths.setdefault("elsewhere" if is_outside else "results", []).append(str(path))
+    return paths
 
 
-def _run_to_end(run: str, command: SnakemakeCommand, conversation: Conversation) -> dict[str, Any]:
+def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[str, Any]:
     """Start Snakemake until it ends by itself. Return its `results` and `command`, or an `error` and its `jobs`."""
     program = find_snakemake()
     for _ in range(_MAX_STARTS):
         if not command.is_dry_run:
-            close_abandoned_sessions(run)
+            close_abandoned_sessions(conversation.name)
         conversation.failures.clear()
-        session = Session(run)
+        session = Session(conversation.name)
         code = -1
         try:
             # Forcing the finished jobs brings them to the executor, which lets Snakemake record how they were made.

@@ -30,6 +30,7 @@ class Conversation:
     """The steps of one call of `run_snakefile`.
 
     Attributes:
+        name: The ID of the run, and the number of the call.
         active: The fingerprint of each job that has not ended.
         failures: The exception of each job whose latest attempt has failed.
         end: What the call has ended with, if it has.
@@ -37,7 +38,8 @@ class Conversation:
 
     def __init__(self, run: str) -> None:
         _uses[run] += 1
-        self._path = STATE_DIR.absolute() / "runs" / f"{run}-{_uses[run]}.jsonl"
+        self.name = f"{run}-{_uses[run]}"
+        self._path = STATE_DIR.absolute() / "runs" / f"{self.name}.jsonl"
         self.active: dict[Future[Any], str] = {}
         self.failures: dict[str, BaseException] = {}
         self.end: dict[str, Any] | None = None

@@ -44,7 +44,7 @@ def close_abandoned_sessions(owner: str) -> None:
 
 
 class Session:
-    """A new session of the run `owner`.
+    """A new session of the `Conversation` with the name `owner`.
 
     Attributes:
         directory: Its absolute path.
