@@ -54,6 +54,8 @@ class Use(Enum):
     UNSEEN_UPDATE = auto()
     PASSED = auto()
     """A library or a program gets it, and may do anything with it."""
+    COMMAND = auto()
+    """It is a command line, or a word of one."""
     WRITE = auto()
     OUTPUT = auto()
     """It is a declared output, which may have placeholders."""

@@ -24,9 +24,10 @@ from warrener.sdk.watching import path_marks
 from warrener.sdk.watching.path_marks import CALL, PACKAGE, PARAMETER, STEP, UNKNOWN, VARIABLE, mark_step, mark_variable
 
 _READERS = re.compile(r"(?i)(read|scan|load|open_|from_|import_).*|.*(read|reader|dataset)|sql|execute|query")
-_UNWATCHED_STANDARD_CALLS = re.compile(
-    r"(subprocess|sqlite3|dbm|shelve|ctypes|shlex)\..*|os\.(system|popen|exec|spawn|posix_spawn).*|asyncio\.create_subp.*"
+_COMMAND_CALLS = re.compile(
+    r"subprocess\..*|shlex\.(split|join)|os\.(system|popen|exec|spawn|posix_spawn).*|asyncio\.create_subp.*"
 )
+_UNWATCHED_STANDARD_CALLS = re.compile(rf"(sqlite3|dbm|shelve|ctypes|shlex)\..*|{_COMMAND_CALLS.pattern}")
 """Python's audit events show the files of all other functions of the standard library."""
 _TEXT_METHODS = re.compile(
     r"replace|lower|upper|[lr]?strip|remove(pre|suf)fix|with_(name|stem|suffix)|strftime|isoformat"
@@ -37,6 +38,7 @@ _USES = {
     Use.UNSEEN_UPDATE: path_marks.UPDATE,
     Use.WRITE: path_marks.WRITE,
     Use.PASSED: path_marks.PASS,
+    Use.COMMAND: path_marks.COMMAND,
     Use.MENTION: path_marks.MENTION,
 }
 
@@ -88,6 +90,9 @@ class ProjectReferences(PathScanner):
         unseen = Use.MENTION if is_watched else Use.UNSEEN_READ if is_reader else Use.PASSED
         if name == "open" and external and not is_watched:  # A library's own `open` takes the path first.
             arguments = [(node, Use.PASSED) for node, _ in arguments]
+        if any(map(_COMMAND_CALLS.fullmatch, external)):
+            command = [*call.args, *(keyword.value for keyword in call.keywords if keyword.arg in ("args", "cmd"))]
+            arguments = [(node, Use.COMMAND if node in command else use) for node, use in arguments]
         return [
             *((node, unseen if use is Use.UNSEEN_READ else use) for node, use in arguments),
             (receiver, Use.MENTION if receivers_use is Use.UNSEEN_READ else receivers_use),

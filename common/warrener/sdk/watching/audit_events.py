@@ -16,6 +16,7 @@ from functools import update_wrapper
 from types import FrameType
 from typing import Any
 
+from warrener.sdk.watching.path_marks import strip_database_url
 from warrener.sdk.watching.write_log import APPENDED, CREATED, READ, REPLACED, SPAWNED, UPDATED
 
 # The uses that the write log does not tell apart. It has the first two as `REPLACED`.
@@ -231,7 +232,7 @@ def _parse_open(name: str, mode: str | None, flags: int) -> Sequence[Access]:
 
 def _parse_change(event: str, name: str, args: tuple[Any, ...]) -> Sequence[Access]:
     if event == "sqlite3.connect":
-        file, _, options = name[5:].partition("?") if name.startswith("file:") else (name, "", "")
+        file, options = (strip_database_url(name), name.partition("?")[2]) if name.startswith("file:") else (name, "")
         database = Access(event, file, READ if "mode=ro" in options else UPDATED)
         database.reads = True
         return () if file in (":memory:", "") or "mode=memory" in options else [database]

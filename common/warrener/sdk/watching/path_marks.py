@@ -26,6 +26,8 @@ UPDATE = "update"
 WRITE = "write"
 PASS = "pass"  # noqa: S105
 """It gives the path to a library or a program, which may do anything with it."""
+COMMAND = "command"
+"""As `PASS`, for a command line or a word of one. It is split as a shell would, and a word may be a directory."""
 MENTION = "mention"
 
 
@@ -53,4 +55,9 @@ def list_sql_paths(text: str) -> list[str]:
 
 def strip_database_url(word: str) -> str:
     """Return the path in the URL of a database file. Any other word stays as it is."""
-    return re.sub(r"^(file|sqlite|duckdb):(///)?|\?mode=.*", "", word)
+    if not word.startswith("file:"):
+        return re.sub(r"^(sqlite|duckdb):(///)?|\?mode=.*", "", word)
+    from urllib.parse import unquote  # Few jobs need it, and all would wait for its import.
+
+    path = re.sub(r"^//(localhost)?(?=/)", "", word.removeprefix("file:").partition("?")[0])
+    return unquote(path, errors="surrogateescape")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -22,6 +23,7 @@ from warrener.sdk.watching.code_graph import CodeGraph
 from warrener.sdk.watching.path_marks import (
     ANY_MARK,
     CALL,
+    COMMAND,
     MENTION,
     PARAMETER,
     PASS,
@@ -44,6 +46,8 @@ _QUOTED = re.compile(r"""(?<![Tt][Oo] )(?<!> )['"]([^'"\n]+)['"]""")
 _APPENDING = re.compile(r">>\s*\S+")
 """A log is neither an input nor a result."""
 FILE_NAME = re.compile(r"\.[A-Za-z]\w{0,9}$")
+_SHELL_OPERATORS = "();<>|&`\n"
+_NON_READING_PROGRAMS = ("mkdir", "echo", "printf", "rm", "rmdir")
 _DATABASE_SUFFIXES = (".db", ".duckdb", ".ddb", ".sqlite", ".sqlite3")
 _DATA_SUFFIXES = (".csv", ".tsv", ".txt", ".json", ".parquet", ".arrow", ".feather", ".gz", ".h5", *_DATABASE_SUFFIXES)
 _MAX_PATH_LENGTH = 4_096
@@ -105,7 +109,7 @@ class PathNames:
             ((use, pattern), number in function and bool(PARAMETER.search(pattern)))
             for number in by_call | by_imports
             for use, pattern in self._patterns.get(number, ())
-            if number in by_call or use in (READ, UPDATE, PASS)
+            if number in by_call or use in (READ, UPDATE, PASS, COMMAND)
         }
         return [one for one, is_own in found if not is_own], [one for one, is_own in found if is_own]
 
@@ -114,6 +118,8 @@ class PathNames:
     ) -> Iterator[PathName]:
         for use, pattern in patterns:
             for name in self._fill(pattern, use, arguments) if is_cached or use != MENTION else ():
+                if name.use == PASS and name.may_be_directory and not is_cached:
+                    continue  # All files in it would count as possibly written by the call.
                 yield from [name] if is_cached or name.use in (WRITE, PASS) or UNKNOWN not in name.text else ()
 
     def _fill(self, pattern: str, use: str, arguments: Mapping[str, Any]) -> list[PathName]:
@@ -135,7 +141,7 @@ class PathNames:
             is_whole = match[0] == pattern
             inner_use = use if is_whole and is_complete else PASS if is_whole and use == READ else MENTION
             for text in _iter_texts(value) if inner_use == use or use != WRITE else ():
-                if inner_use == READ or type(value) is _Definition or FILE_NAME.search(text) or "/" in text:
+                if inner_use in (READ, COMMAND) or type(value) is _Definition or FILE_NAME.search(text) or "/" in text:
                     names.extend(_iter_names(text, inner_use, is_private=True))
             return UNKNOWN
 
@@ -236,7 +242,15 @@ def _is_record(kind: type) -> bool:
 def _iter_names(text: str, use: str, *, is_private: bool) -> Iterator[PathName]:
     """Yield a text, and the words in it, in case it is a command or a query."""
     text = _APPENDING.sub("", text)
-    words = {(WRITE if writing else use, word) for writing, word in TOKEN.findall(text) if word != text}
+    words = set[tuple[str, str]]()
+    if use == COMMAND:
+        use = PASS
+        arguments = {*_iter_shell_arguments(text)}
+        words = arguments if "\\" in text else words  # The patterns below know quotes, but no escapes.
+        for own_use, word in arguments:
+            if own_use == PASS and re.fullmatch(r"\w[\w .+-]*", word):  # With a slash, it may be a directory anyway.
+                yield PathName(word, PASS, may_be_directory=True, is_private=True)
+    words |= {(WRITE if writing else use, word) for writing, word in TOKEN.findall(text) if word != text}
     for own_use, word in {(use, text), *words, *((use, word) for word in _QUOTED.findall(text))}:
         for name in {word.replace(_ROOT, ""), word.rpartition(_ROOT)[2]} if len(word) <= _MAX_PATH_LENGTH else ():
             is_joined = name != word.rpartition(_ROOT)[2]  # This reading is unlikely, so its file has to exist.
@@ -246,6 +260,27 @@ def _iter_names(text: str, use: str, *, is_private: bool) -> Iterator[PathName]:
             is_database = own_use in (READ, PASS) and name.endswith(_DATABASE_SUFFIXES)
             may_be_directory = own_use == WRITE or (own_use == READ and (word == text or "/" in name))
             yield PathName(name, UPDATE if is_database else own_use, may_be_directory, is_private or is_joined)
+
+
+def _iter_shell_arguments(command: str) -> Iterator[tuple[str, str]]:
+    """Yield the use and the unquoted text of each argument in a command line. The text may be one argument itself."""
+    yield PASS, command
+    lexer = shlex.shlex(command.replace("\\\n", ""), posix=True, punctuation_chars=_SHELL_OPERATORS)
+    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
+    program = operator = ""
+    with suppress(ValueError):  # A quote is not closed.
+        for word in lexer:
+            if word and not word.strip(_SHELL_OPERATORS):
+                operator = word
+                program = program if ">" in word or "<" in word else ""
+                continue
+            if ">" in operator:
+                yield WRITE, word
+            elif not program:
+                program = word
+            elif program not in _NON_READING_PROGRAMS:
+                yield PASS, word.partition("=")[2] if word.startswith("-") else word
+            operator = ""
 
 
 def _iter_code_names(function: Any) -> Iterator[PathName]:
