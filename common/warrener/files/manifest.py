@@ -17,6 +17,8 @@ from typing import Literal, NamedTuple
 
 KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
 """The form of the keys under which stores keep content: its SHA-256 digest, and the `tag` of a temporary output."""
+WAL_SUFFIX = "-wal"
+"""Turns the path of an SQLite database into that of its write-ahead log."""
 NO_TASK = -1
 UPLOAD_STORE = "upload"
 """The `store` of the files that a client has uploaded with a workflow."""

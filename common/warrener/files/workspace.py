@@ -39,6 +39,7 @@ from warrener.files.digests import DigestCache, get_stamp, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
 from warrener.files.disk_space import release_space, require_ample_space, reserve_space
 from warrener.files.manifest import (
+    WAL_SUFFIX,
     Entry,
     Manifest,
     PathPatterns,
@@ -623,16 +624,23 @@ class _OutputScan:
             if name.startswith("../") and entry.kind == "file":
                 with suppress(FileNotFoundError):
                     self._check_input(entry, os.lstat(f"{self._job_dir}/{name}"))
+            elif self._is_source_wal(name):
+                continue
             elif name not in found and is_inner_path(name) and (not self._plan.outputs or name in self._outputs):
                 self._entries.append(Entry(name, "removed"))
         if not self._plan.outputs:  # A directory that only leads to inputs was not created by the job.
             parents = {parent for name in (*self._inputs, *self._plan.inline_files) for parent in iter_parents(name)}
             self._entries = [e for e in self._entries if e.kind != "directory" or e.path not in parents]
 
+    def _is_source_wal(self, name: str) -> bool:
+        """Return whether an input is the log of a source database, which even a reader moves into its copy of that."""
+        is_log = name.endswith(WAL_SUFFIX) and name.removesuffix(WAL_SUFFIX) in self._inputs
+        return is_log and name in self._inputs and self._inputs[name].task < 0
+
     def _check_input(self, entry: Entry, stats: os.stat_result) -> None:
         """Raise `TaskFailedError` if an input was modified, unless that makes it one of the job's outputs."""
         is_output = not self._plan.outputs and entry.task >= 0
-        if not is_output and find_volatile_root(entry.path):
+        if not is_output and (find_volatile_root(entry.path) or self._is_source_wal(entry.path + WAL_SUFFIX)):
             return
         if not self._is_modified(entry, stats):
             if is_output and _is_touched(entry, stats) and entry.kind == "file" and stat.S_ISREG(stats.st_mode):

@@ -6,7 +6,8 @@ looked up in those outputs first, then in the files uploaded with the workflow, 
 An absolute path is read in place on the job's host. URLs are left to the job worker.
 
 Each file `X` among them brings its *companions*, the files `X.*` beside it, because programs open indexes unasked.
-Checksums and backups are no companions; see `iter_stems`.
+Checksums and backups are no companions; see `iter_stems`. An SQLite database `X` also brings its write-ahead log
+`X-wal`, which has its latest commits.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows.
 
@@ -38,6 +39,7 @@ from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
     CONFLICT,
     UPLOAD_STORE,
+    WAL_SUFFIX,
     Entry,
     FileView,
     Manifest,
@@ -151,13 +153,15 @@ class SourceReader:
 
         - `type`: whether it is a `file`, a `directory` or something `other`. The answer is empty if it does not exist.
         - `glob`: the paths that match it.
-        - `companions`: see `list_companions`.
+        - `companions`: see `list_companions` and `list_wal`.
         - `script`: the modules and the existing files that a script uses. `name` is a `ScriptRequest` as JSON.
         """
         if kind == "glob":
             return match_source_paths(directory, name)
         if kind == "companions":
-            return self.list_companions(name, directory)
+            found = self.find(_join(directory, name))
+            logs = self.list_wal(Entry(name, "file", source=found[0])) if found else ()
+            return [*self.list_companions(name, directory), *(log.path for log in logs)]
         if kind == "script":
             return self._list_script_files(name, directory)
         found = self.find(_join(directory, name))
@@ -299,6 +303,17 @@ class SourceReader:
         suffixes = self._companions[directory].get(file_name, ())
         return [name + suffix for suffix in suffixes if self._is_readable_file(f"{path}{suffix}")]
 
+    def list_wal(self, file: Entry) -> list[Entry]:
+        """Return the write-ahead log of a source file, with its digest, if it has one that is not empty.
+
+        A mere reader creates an empty one. SQLite keeps the log beside the target of a symlink, as `source` does.
+        """
+        path = file.source + WAL_SUFFIX
+        if file.kind == "file" and file.source and (found := self.find(path)) and found[1].st_size:
+            logs = self.list_optional(file.path + WAL_SUFFIX, Path(path), is_fast=False)
+            return [log for log in logs if log.kind == "file"]
+        return []
+
     def list_absolute(self, inputs: AbsoluteInputs, host: str) -> list[Entry]:
         """Return the files at absolute paths on this host, which users know as `host`.
 
@@ -316,6 +331,7 @@ class SourceReader:
             for match in matches:
                 found.update((entry.path, entry) for entry in self.list_entries(match, Path(match), is_whole=True))
         for entry in _list_single_files(found):
+            found.update((log.path, log) for log in self.list_wal(entry))
             for name in self.list_companions(entry.path, Path("/")):
                 found.update((one.path, one) for one in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
         return [self.add_digest(found[path], is_fast=inputs.is_fast) for path in sorted(found)]
@@ -427,6 +443,7 @@ class InputResolver:
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
         used = self._add_used(words, left)
+        self._add_wals()
         if conflict := next(filter(_is_conflict, self._found.values()), None):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -572,6 +589,14 @@ class InputResolver:
                 elif self._directory is not None:
                     is_in_place = name != inner or not self._is_private
                     self._add(self._reader.list_optional(name, self._directory / name, is_fast=is_fast and is_in_place))
+
+    def _add_wals(self) -> None:
+        """Add the write-ahead log of each database, however that has become an input."""
+        for file in _list_single_files(self._found):
+            if file.store == UPLOAD_STORE and (log := self._uploaded.entries.get(file.path + WAL_SUFFIX)):
+                self._add([log])
+            elif self._add(self._reader.list_wal(file)):
+                self._is_traceable = False
 
     def _list_source_companions(self, file: Entry) -> Iterator[str]:
         names: list[str] = []

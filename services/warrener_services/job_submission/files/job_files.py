@@ -28,6 +28,7 @@ from warrener.files.disk_space import check_reserve
 from warrener.files.manifest import (
     EMPTY_DIGEST,
     NO_TASK,
+    WAL_SUFFIX,
     Entry,
     FileView,
     Manifest,
@@ -303,13 +304,15 @@ class JobFiles(JobStorage):
                 )
             else:
                 collected = await retry(self.host.collect, dispatch.ref, dispatch.project)
-            if changed := [path for path in collected.changed if path in PathPatterns(spec.inputs)]:
+            # Even a reader moves the write-ahead log of an SQLite database into it, if it is the last to disconnect.
+            edited = [path for path in collected.changed if path + WAL_SUFFIX not in collected.changed]
+            if changed := [path for path in edited if path in PathPatterns(spec.inputs)]:
                 message = (
                     f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
-            if collected.changed and spec.function is None:  # A function may do what it does in plain Python.
-                await run_in_thread(self._reject_edited_inputs, spec, collected.changed)
+            if edited and spec.function is None:  # A function may do what it does in plain Python.
+                await run_in_thread(self._reject_edited_inputs, spec, edited)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
             if entries and not spec.outputs:
                 upstream = await files.load(dispatch.layers)
