@@ -402,6 +402,7 @@ class InputResolver:
         is_fast: bool = False,
         missing_ok: bool = False,
         left: Collection[str] = (),
+        tried: Iterable[str] = (),
     ) -> JobInputs:
         """List everything that the job reads.
 
@@ -412,6 +413,7 @@ class InputResolver:
             is_fast: Whether the size and time of a large file that is read in place stand for its content.
             missing_ok: Whether to ignore declared inputs that do not exist.
             left: The real paths of the files that a cached function has written when it last ran.
+            tried: The paths that a cached function has tried to open. Those that exist now are inputs.
 
         Raises:
             TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
@@ -442,7 +444,7 @@ class InputResolver:
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
-        used = self._add_used(words, left)
+        used = self._add_used(words, left, tried)
         self._add_wals()
         if conflict := next(filter(_is_conflict, self._found.values()), None):
             raise TaskFailedError(
@@ -707,7 +709,7 @@ class InputResolver:
         words = (word for path in paths for word in self._list_used_words(ScriptRequest(path), ()))
         return [word for word in words if word.use == "literal"]
 
-    def _add_used(self, words: set[CommandWord], left: Collection[str]) -> list[str]:
+    def _add_used(self, words: set[CommandWord], left: Collection[str], tried: Iterable[str]) -> list[str]:
         """Add the files that a function's code names, also to `words`. Return the patterns for the job's host.
 
         A cached function also gets the files that the queries and scripts among its inputs name.
@@ -730,6 +732,8 @@ class InputResolver:
         for use in (READ, PASS):
             for pattern in named.get(use, ()):
                 add(pattern, left if use == PASS else ())
+        for name in filter(self._is_source, tried):
+            add(name, left)
         pending = [*self._found.values()] if PASS in named and not self._is_private else []
         scanned = set[str]()
         while scripts := [one for one in pending if one.source and one.kind == "file" and one.path not in scanned]:

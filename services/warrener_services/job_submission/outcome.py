@@ -135,6 +135,7 @@ class UsedFiles(BaseModel):
 
     read: list[str] = []
     missed: list[str] = []
+    absent: list[str] = []
     written: list[str] = []
     unwatched: list[str] = []
     own_variables: list[str] = []

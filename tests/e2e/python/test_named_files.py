@@ -180,3 +180,26 @@ def test_rerun_takes_no_file_with_a_computed_name_for_a_change(terminal: Termina
     assert project.run() == ("failed", "a b")
     (project.root.parent / "ready").touch()
     assert project.run("rerun", "last", "--watch") == ("3 3", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("read", ['open(f"data/{name}.csv").read()', 'Path("data", name[:1] + ".csv").read_text()'])
+def test_file_that_a_call_has_failed_to_open_is_an_input_once_it_exists(terminal: Terminal, read: str) -> None:
+    project = Project(terminal, f"try: return {read}.split()[-1]\n    except FileNotFoundError: return 0")
+    for name in "ab":
+        (project.root / f"data/{name}.csv").unlink()
+    assert [project.run() for _ in range(2)] == [("0 0", "a b"), ("0 0", "")]
+    project.write("b", 3)
+    assert [project.run() for _ in range(2)] == [("0 3", "b"), ("0 3", "")]
+    project.write("b", 4)
+    assert project.run() == ("0 4", "b")
+    (project.root / "data/b.csv").unlink()
+    assert project.run()[0] == "0 0"
+
+
+@pytest.mark.slow
+def test_directory_that_a_command_names_by_a_bare_word_is_an_input(terminal: Terminal) -> None:
+    project = Project(terminal, 'return subprocess.getoutput("grep -rh 3 data || echo none")')
+    assert [project.run() for _ in range(2)] == [("none none", "a b"), ("none none", "")]
+    project.write("c", 3)
+    assert project.run() == ("3 3", "a b")

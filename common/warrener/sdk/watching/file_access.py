@@ -26,6 +26,7 @@ from warrener.sdk.watching.audit_events import (
     replace_function,
     subscribe,
 )
+from warrener.sdk.watching.write_log import READ
 
 _MAX_ENTRIES = 100_000
 _CLOCK_SLACK_S = 0.01
@@ -98,6 +99,7 @@ class FileWatcher:
         self._read = set[str]()
         self._searched = set[str]()
         self._missed = set[str]()
+        self._absent = set[str]()
         self._written = set[str]()
         self._tested = set[str]()
         self._unwatched = set[str]()
@@ -180,8 +182,12 @@ class FileWatcher:
         is_new_data = is_read and kind == "data" and path not in self._read and not name.endswith(_CODE_SUFFIXES)
         if access.writes:
             _add(self._written, path)
-        if is_new_data and stat.S_ISREG(_stat(path).st_mode):
-            _add(self._read, path)
+        try:
+            if is_new_data and stat.S_ISREG(_stat(path).st_mode):
+                _add(self._read, path)
+        except (FileNotFoundError, NotADirectoryError):
+            if access.use == READ and access.is_certain:
+                _add(self._absent, path)
 
     def _classify(self, directory: str) -> str:
         """Return whether the files in a directory are `private`, `data` or `other`, and remember that."""
@@ -232,7 +238,7 @@ class FileWatcher:
             As `read`, what the function has used outside a private directory although it is not an input. As `missed`,
             the same for what it has looked for in its private directory. As `written`, what it has written elsewhere,
             or the argument that contains that. As `unwatched`, the audit events by which it has started processes,
-            whose paths are unknown.
+            whose paths are unknown. As `absent`, the files of the workflow's directory that it has failed to open.
         """
         self._phase = ""
         self._missed.update(path for path in self._tested if not os.path.lexists(path))  # It has created the others.
@@ -244,7 +250,9 @@ class FileWatcher:
             next((parent for parent in _iter_ancestors(path) if parent in self._arguments), path)
             for path in self._written
         }
+        absent = [name for name in map(self._shorten, self._absent - self._written) if not self._is_covered(name)]
         found = {
+            "absent": absent,
             "read": [name for name in map(self._shorten, self._read | self._searched) if not self._is_covered(name)],
             "missed": [name for name in map(self._shorten, self._missed) if not self._is_covered(name)],
             "written": [
@@ -254,6 +262,7 @@ class FileWatcher:
             ],
             "unwatched": [*self._unwatched],
         }
+        found["read"] += {*absent}.difference(_truncate(sorted(absent)))  # It is not cached unless all are reported.
         return {kind: _truncate(sorted(names)) for kind, names in found.items() if names}
 
 

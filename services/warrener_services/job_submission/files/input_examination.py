@@ -70,6 +70,7 @@ from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.absent_files import digest_absent_files, load_absent_files
 from warrener_services.job_submission.inputs.changed_inputs import ChangeFinder
 from warrener_services.job_submission.inputs.input_traces import (
     InputTrace,
@@ -582,8 +583,9 @@ class InputExaminer:
             place_files(param_files, project_dir, batch.files.local)
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
         left = self._files.writes.list_left(spec) if project_dir else ()
+        absent = load_absent_files(self._files.host.site, spec) if project_dir and spec.function else []
         inputs = resolver.resolve(
-            is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast, left=left
+            is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast, left=left, tried=absent
         )
         if given is None and spec.upstream_outputs:
             _check_named_inputs(spec, inputs, batch.reader)
@@ -601,6 +603,7 @@ class InputExaminer:
         outputs = hash_project_outputs(project_dir, spec, batch.reader) if project_dir and spec.outputs else None
         if project_dir and spec.function:
             outputs = self._files.writes.digest_left(spec, outputs or "") or outputs
+            outputs = digest_absent_files(absent, outputs or "") if absent else outputs
         software = self._name_software(spec, inputs)
         batch.program_names.update(software.programs)
         is_measured = project_dir is None and (isinstance(job, InputQuery) or job.is_cached)

@@ -75,6 +75,7 @@ from warrener_services.job_submission.files.input_examination import (
 )
 from warrener_services.job_submission.files.job_storage import JobStorage
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.absent_files import add_absent_files, digest_absent_files
 from warrener_services.job_submission.project.old_outputs import check_stale_inputs
 from warrener_services.job_submission.project.output_makers import hash_name
 from warrener_services.job_submission.project.output_swap import OutputSwaps, describe_job
@@ -418,15 +419,20 @@ class JobFiles(JobStorage):
         with translate_os_errors("cannot record which files the job has written"):
             return await run_in_thread(record)
 
-    async def record_left(self, assignment: AssignedAttempt, spec: JobSpec, uses: Mapping[str, str]) -> None:
-        """Add the files that a cached function has left in the project to `assignment.files`."""
+    async def record_left(
+        self, assignment: AssignedAttempt, spec: JobSpec, uses: Mapping[str, str], absent: Collection[str]
+    ) -> None:
+        """Add the files that a cached function has left in the project, or missed there, to `assignment.files`."""
         assert assignment.files is not None
         reader = SourceReader(self.access, self.open(assignment.dispatch).local.digests)
 
         def record() -> str:
-            directory = self.get_project_dir(spec)
-            outputs = hash_project_outputs(directory, spec, reader) if directory and spec.outputs else ""
-            return self.writes.record_left(spec, uses, outputs) if directory else ""
+            if (directory := self.get_project_dir(spec)) is None:
+                return ""
+            outputs = hash_project_outputs(directory, spec, reader) if spec.outputs else ""
+            left = self.writes.record_left(spec, uses, outputs)
+            names = add_absent_files(self.host.site, spec, absent)
+            return digest_absent_files(names, left or outputs) if names else left
 
         with translate_os_errors("cannot record which files the function has left"):
             assignment.files = assignment.files._replace(left=await run_in_thread(record) or assignment.files.left)

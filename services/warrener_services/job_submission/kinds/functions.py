@@ -298,7 +298,7 @@ class FunctionJobs:
     ) -> list[str]:
         warnings = await self._check_used_files(assignment, spec, job, used)
         if assignment.dispatch.is_cached:
-            await self._files.record_left(assignment, spec, written)
+            await self._files.record_left(assignment, spec, written, used.absent)
             outputs = PathPatterns(spec.outputs)
             databases = (name for name in get_named_files(spec.kwargs).get(UPDATE, ()) if name not in outputs)
             if changed := [name for name in databases if os.path.realpath(Path(job.directory, name)) in written]:  # noqa: ASYNC240
