@@ -38,8 +38,7 @@ class SnakefileRequest:
     def load(self, *, is_remote: bool) -> LoadedWorkflow:
         """Return the workflow, which works in the current directory, as Snakemake does."""
         name = sanitize_name(f"snakemake-{Path.cwd().name}", "snakemake")
-        fields = {"workflow": name, **({"publish": [self.report]} if self.report else {})}
-        return load_built_in_workflow(snakemake, Path.cwd(), vars(self), fields, is_remote=is_remote)
+        return load_built_in_workflow(snakemake, Path.cwd(), vars(self), {"workflow": name}, is_remote=is_remote)
 
     def run_dry(self) -> int | None:
         """Let the project's Snakemake show its plan, and return its exit code, or None if only a worker has one."""

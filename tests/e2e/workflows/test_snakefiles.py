@@ -156,6 +156,29 @@ def test_cancelled_run_leaves_no_lock_and_its_rerun_completes(tmp_path) -> None:
     assert list_leftovers(tmp_path) == []
 
 
+def test_cancellation_during_a_local_rule_leaves_no_lock(tmp_path) -> None:
+    terminal = create_project(tmp_path, dedent(BLOCKING) + "localrules: slow\n")
+    with start_blocked(terminal) as command:
+        terminal.check_output("cancel", "last")
+        command.communicate(timeout=TIMEOUT_S)
+
+    assert not any((tmp_path / ".snakemake/locks").iterdir())
+
+
+def test_report_is_written_where_asked_and_replaces_no_result(tmp_path) -> None:
+    snakefile = """
+        workdir: "results"
+        rule own:
+            output: "report.html"
+            localrule: True
+            shell: "echo own > {output}"
+    """
+    create_project(tmp_path, snakefile).check_output("run", "Snakefile", "--report")
+
+    assert (tmp_path / "results/report.html").read_text() == "own\n"
+    assert "Snakemake Report" in (tmp_path / "report.html").read_text()
+
+
 def test_same_command_resumes_after_ctrl_c(tmp_path) -> None:
     terminal = create_project(tmp_path, BLOCKING)
     with start_blocked(terminal) as command:
@@ -186,6 +209,7 @@ def test_failed_job_is_the_cause_and_its_envvars_are_hidden(tmp_path) -> None:
     assert done.returncode == 1
     assert "Task fetch failed" in done.stdout
     assert "refused ***" in done.stdout
+    assert "--wait-for-files" not in done.stdout
     assert "open-sesame" not in done.stdout + done.stderr
     assert list_leftovers(tmp_path) == []
 

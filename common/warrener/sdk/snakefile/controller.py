@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+import signal
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -47,7 +50,7 @@ def run_snakefile(
         on_cluster: Whether the jobs run on other hosts. Otherwise they share this host's cores.
 
     Returns:
-        The files that were asked for, relative to the workflow's directory.
+        The files that were asked for, and then the report, relative to the workflow's directory.
 
     Raises:
         subprocess.CalledProcessError: If a job fails.
@@ -65,21 +68,23 @@ def run_snakefile(
     if "error" in conversation.end:
         failures = [conversation.failures.get(fingerprint) for fingerprint in conversation.end["jobs"]]
         raise next(filter(None, failures), RuntimeError(conversation.end["error"]))
+    results = [*map(Path, conversation.end["results"])]
     if report:
-        (program, *prefix), args = conversation.end["command"]
-        write_report = shell.options(name="report", target="local", workdir="project", cache=False)
-        write_report(build_script(program), args=[*prefix, f"--report={report}", *args], outputs=Path(report))
-    return [*map(Path, conversation.end["results"])]
+        program, args = conversation.end["command"]
+        script = build_script([*program, f"--report={os.path.abspath(report)}", *args])  # It may change its directory.
+        in_project = shell.options(name="report", target="local", workdir="project", cache=False)
+        results.append(in_project(script, outputs=Path(report)))
+    return results
 
 
 @workflow(driver={"workdir": "project"})
 def snakemake(
     snakefile: str, targets: list[str], config: dict[str, Any], options: list[str], report: str | None,
     *, on_cluster: bool,
-) -> dict[str, list[str]]:  # fmt: skip
+) -> dict[str, Any]:  # fmt: skip
     """Runs a Snakefile."""
     results = run_snakefile(snakefile, targets, config=config, options=options, report=report, on_cluster=on_cluster)
-    paths: dict[str, list[str]] = {}
+    paths: dict[str, Any] = {"report": results[-1]} if report else {}  # The run's page shows a returned path.
     for path in results:  # Only what lies in the project can come back from another host.
         is_outside = str(path).startswith(("../", ".snakemake/"))
         paths.setdefault("elsewhere" if is_outside else "results", []).append(str(path))
@@ -100,7 +105,8 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
             forced = [] if command.is_dry_run else session.take_finished_jobs()
             process = SnakemakeProcess(program, command.build_args(forced), session.directory, session.lock)
             try:
-                results = _serve(process, session, conversation)
+                with _clean_up_on_sigterm(process, session, conversation):
+                    results = _serve(process, session, conversation)
             finally:
                 code = process.stop()
             conversation.wait_for_all()
@@ -118,6 +124,27 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
         finally:
             session.close(is_interrupted=code < 0)
     return {"error": f"Snakemake was killed {_MAX_STARTS} times; its host may be short of memory", "jobs": []}
+
+
+@contextmanager
+def _clean_up_on_sigterm(process: SnakemakeProcess, session: Session, conversation: Conversation) -> Iterator[None]:
+    """Close the session if this process is stopped while it has no jobs. It then gets no `CancelledError`."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+
+    def handle(number: int, _: object) -> None:
+        if not conversation.active:
+            process.stop()
+            session.close(is_interrupted=True)
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    previous = signal.signal(signal.SIGTERM, handle)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 def _serve(process: SnakemakeProcess, session: Session, conversation: Conversation) -> list[str]:

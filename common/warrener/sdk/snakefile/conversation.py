@@ -84,9 +84,9 @@ class Conversation:
         return errors
 
 
-def build_script(program: str) -> str:
-    """Return a command for `shell` that starts a program with the value `args`."""
-    return "exec " + shlex.quote(program).replace("{", "{{").replace("}", "}}") + " {args}"
+def build_script(argv: Sequence[str]) -> str:
+    """Return a command for `shell` that starts a program with literal arguments."""
+    return shlex.join(argv).replace("{", "{{").replace("}", "}}")
 
 
 def _build_request(job: JobRequest, wrapper: str) -> Request:
@@ -100,4 +100,4 @@ def _build_request(job: JobRequest, wrapper: str) -> Request:
         "cache": False,
         "retries": 0,  # Snakemake retries, because a job's resources can depend on its attempt.
     }
-    return Request("shell", build_script(job["python"]), options, (), {"args": [wrapper, job["fingerprint"]]})
+    return Request("shell", build_script([job["python"], wrapper, job["fingerprint"]]), options, (), {})

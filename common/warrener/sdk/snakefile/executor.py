@@ -109,6 +109,9 @@ class Executor(RemoteExecutor):
     def get_python_executable(self) -> str:
         return shlex.quote(super().get_python_executable())
 
+    def additional_general_args(self) -> str:
+        return "--quiet host"  # Otherwise a long command line hides the error in the tail of a job's log.
+
     def run_jobs(self, jobs: Sequence[Any]) -> None:
         super().run_jobs(jobs)
         new, self._new_jobs = self._new_jobs, []
