@@ -2925,6 +2925,11 @@ components:
           - type: 'null'
           default: null
           title: Chain
+        attempt:
+          default: ''
+          pattern: ^[\w-]{0,100}$
+          title: Attempt
+          type: string
         is_size_only:
           default: false
           title: Is Size Only

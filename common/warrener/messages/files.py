@@ -172,6 +172,8 @@ class InputQuery(MessageModel):
     """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
     chain: RunIdText | None = None
     """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
+    attempt: Annotated[str, StringConstraints(pattern=r"^[\w-]{0,100}$")] = ""
+    """With `chain`, the `file_name` of the task's running attempt. The write log knows with which files it started."""
     is_size_only: bool = False
     """Asks only for `copied_bytes`, so that no file is read. The job may then have templates and missing inputs."""
     touch: TouchRequest | None = None

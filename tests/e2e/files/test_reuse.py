@@ -191,6 +191,15 @@ def test_files_that_a_job_has_written_in_place_are_not_changed_inputs(project: P
     assert project.client.check_inputs(run) == "data.txt changed (read by edit)"
 
 
+def test_deleted_file_that_a_job_has_only_named_is_a_changed_input(project: Project) -> None:
+    project.write("data.txt", "a\n")
+    (project.root / "project/link.txt").symlink_to("data.txt")
+    run = project.fail(project.define({"read": project.job("read", "cat data.txt; rm link.txt", workdir="project")}))
+    assert project.client.check_inputs(run) == ""
+    (project.root / "project/data.txt").unlink()
+    assert project.client.check_inputs(run) == "data.txt was removed (read by read)"
+
+
 def test_inputs_are_checked_with_the_variables_of_a_command_that_has_ended(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent, indent
@@ -60,6 +60,38 @@ def make():
 @task(cache=True)
 def use(model):
     step.function("use")
+"""
+READERS = {
+    "passed to a program": ("cache=True", 'subprocess.check_output(["cat", "rates.csv"], text=True)'),
+    "declared": ("cache=True, inputs='rates.csv'", 'subprocess.check_output(["cat", "rates.csv"], text=True)'),
+    "read by a library": ("cache=True", 'str(pl.read_csv("rates.csv", has_header=False).item())'),
+    "read by a library, uncached": ("", 'str(pl.read_csv("rates.csv", has_header=False).item())'),
+}
+"""The options of a task, and the expression with which it reads a file where Python cannot see that."""
+RATES_WORKFLOW = """
+import os, subprocess, time
+import polars as pl
+from warrener import task, workflow
+
+def hold(name):
+    while os.path.exists(b"../hold-" + name.encode()):  # With a string, the file would be an input.
+        print("holding", name, flush=True)
+        time.sleep(0.05)
+
+@task({options})
+def get_rate():
+    rate = {expression}
+    hold("read")
+    return rate
+
+@task
+def after(rate):
+    hold("after")
+    return rate
+
+@workflow
+def flow():
+    return after(get_rate())
 """
 
 
@@ -312,6 +344,80 @@ def test_killed_command_is_not_resumed_with_a_changed_input(project: Project) ->
     (project.root / "hold-hold").unlink()
     assert "Returned: 'anewhold'" in project.terminal.check_output("run", "flow.py")
     assert project.take_log() == "a old hold new hold"
+
+
+def _write_rates_workflow(project: Project, options: str, expression: str) -> Path:
+    """Write a workflow whose two calls both wait, and return the file that the first one reads."""
+    (project.terminal.directory / "flow.py").write_text(RATES_WORKFLOW.format(options=options, expression=expression))
+    (project.root / "hold-read").touch()
+    (project.root / "hold-after").touch()
+    (rates := project.terminal.directory / "rates.csv").write_text("1")
+    return rates
+
+
+def _interrupt_second_call(project: Project, during_first: Callable[[], object] = lambda: None) -> None:
+    with project.terminal.start_until("holding read", "run", "flow.py", "--force") as (process, _):
+        during_first()
+        (project.root / "hold-read").unlink()
+        assert process.stdout is not None
+        assert any("holding after" in line for line in process.stdout)
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=60)
+    (project.root / "hold-after").unlink()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reader", READERS)
+def test_resume_repeats_a_call_whose_input_was_edited_while_it_ran(project: Project, reader: str) -> None:
+    rates = _write_rates_workflow(project, *READERS[reader])
+    _interrupt_second_call(project, lambda: rates.write_text("2"))
+    assert "Returned: '2'" in project.terminal.check_output("run", "flow.py")
+    rates.unlink()  # The repeated call must not have been cached as one that needs no file.
+    assert project.terminal.run("run", "flow.py").returncode == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reader", READERS)
+def test_resume_repeats_an_uncollected_call_whose_input_was_edited(project: Project, reader: str) -> None:
+    rates = _write_rates_workflow(project, *READERS[reader])
+    (project.root / "hold-after").unlink()
+    with project.terminal.start_until("holding read", "run", "flow.py", "--force"):
+        pass
+    rates.write_text("2")
+    with project.terminal.start_until("Resuming run", "run", "flow.py") as (process, _):
+        (project.root / "hold-read").unlink()
+        assert process.stdout is not None
+        assert "Returned: '2'" in process.stdout.read()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["run flow.py", "rerun last --watch"])
+@pytest.mark.parametrize("reader", READERS)
+def test_call_fails_like_a_new_one_if_its_input_was_deleted(project: Project, reader: str, command: str) -> None:
+    rates = _write_rates_workflow(project, *READERS[reader])
+    _interrupt_second_call(project)
+    rates.unlink()
+    done = project.terminal.run(*command.split())
+    assert done.returncode == 1
+    assert "rates.csv" in done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "command", "expected"),
+    [
+        ("", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
+        ("cache=True, outputs='rates.csv'", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
+        ("cache=True", '["sh", "-c", "printf 2 | tee -a $0", "rates.csv"]', "12"),
+    ],
+)
+def test_resume_keeps_a_call_whose_program_has_changed_its_file(
+    project: Project, options: str, command: str, expected: str
+) -> None:
+    rates = _write_rates_workflow(project, options, f"subprocess.call({command})")
+    _interrupt_second_call(project)
+    project.terminal.check_output("run", "flow.py")
+    assert rates.read_text() == expected
 
 
 @pytest.mark.slow

@@ -11,6 +11,10 @@ The write log is a directory at the site. While an attempt runs, it has a file t
 each with its stamp before. The worker lists the paths that the job names, and a function adds those that Python is
 seen to use. When the attempt has ended, however that happened, the worker moves the paths that have changed to the file
 `writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
+
+A stamp does not say who has changed a file, and a person may edit an input at any time before the worker sees the end
+of the attempt. `_Notes.is_own_change` decides that, for running and for ended attempts. An input that has changed in
+any other way is no longer the one with which the call started, so a resume or a rerun repeats the call.
 """
 
 from __future__ import annotations
@@ -20,9 +24,10 @@ import json
 import os
 import stat
 import time
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from functools import cache
 from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
@@ -50,6 +55,11 @@ RETURNED = "returned"
 IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
+# What the worker knows about an input that the job's code is not known to write. See `WriteLog.mark_inputs`.
+DECLARED = "declared"
+CACHED = "cached"
+"""An input of a cached function, which has promised that it can be repeated."""
+
 PATTERN = "pattern"
 """The attempt may write any file at or below a glob pattern, which is too costly to list for each attempt."""
 
@@ -61,6 +71,8 @@ _TAIL_BYTES = 4096
 _WRITES_FILE = "writes"
 _READS_FILE = "reads"
 _PERIODS_FILE = "periods"
+_EDITS_FILE = "edits"
+"""Has the inputs that somebody else has changed during an attempt, each with its new stamp and the attempt."""
 _CLOCK_SLACK_NS = 50_000_000
 """How far the timestamps of files may lag behind the clock."""
 _ATTEMPT_PREFIX = "attempt-"
@@ -159,9 +171,12 @@ def read_lines(path: str) -> list[Any]:
 class Writes:
     """What a write log said at one moment. All paths are real and absolute."""
 
-    def __init__(self, by_path: dict[str, list[Write]], periods: Iterable[Period] = ()) -> None:
+    def __init__(
+        self, by_path: dict[str, list[Write]], periods: Iterable[Period] = (), edits: dict[str, Stamp] | None = None
+    ) -> None:
         self.by_path = by_path
         self._periods = [*periods]
+        self._edits = edits or {}
 
     def without_results_of(self, run: str) -> Writes:
         """Leave out the files that the calls of a linked run have made again. Their readers may have to run again."""
@@ -170,7 +185,8 @@ class Writes:
             return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.stamp)
 
         by_path = {path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()}
-        return Writes(by_path, (period for period in self._periods if not period.attempt.startswith(run)))
+        periods = (period for period in self._periods if not period.attempt.startswith(run))
+        return Writes(by_path, periods, self._edits)
 
     def list_calls(self, path: str) -> set[str]:
         """Return the calls that have written a path."""
@@ -212,6 +228,8 @@ class Writes:
         return undone
 
     def _is_in_period(self, path: str) -> bool:
+        if path in self._edits and self._edits[path] == get_stamp(path):
+            return False
         with suppress(OSError):
             changed_ns = os.lstat(path).st_ctime_ns
             return any(period.has(path, changed_ns) for period in self._periods)
@@ -219,6 +237,58 @@ class Writes:
 
     def _list_call_writes(self, path: str) -> list[Write]:
         return [write for write in self.by_path.get(path, ()) if write.writer != FUNCTION]
+
+
+class _Notes:
+    """The lines of one attempt's file, by path."""
+
+    def __init__(self, lines: Iterable[Any]) -> None:
+        self.before: dict[str, Stamp] = {}
+        self.uses: dict[str, str] = {}
+        self.returned: set[str] = set()
+        self.marks: dict[str, str] = {}
+        self.has_patterns = False
+        self._tails: dict[str, int | None] = {}
+        self._has_spawned = False
+        for path, _, use, stamp, tail in lines:
+            if use == RETURNED:
+                self.returned.add(path)
+            elif use == SPAWNED:
+                self._has_spawned = True
+            elif use == PATTERN:
+                self.has_patterns = True
+            elif use in (DECLARED, CACHED):
+                self.marks[path] = use
+            else:
+                self.before.setdefault(path, stamp)
+                self._tails.setdefault(path, tail)
+                self.uses[path] = max(use, self.uses.get(path, NAMED), key=_USES.index)
+
+    def find_use(self, path: str) -> str:
+        """Return how a path that has changed was written."""
+        use = self.uses[path]
+        found = _infer_use(path, self.before[path], self._tails.get(path)) if use in (NAMED, READ) else use
+        is_product = found == APPENDED and path in self.returned  # A log would not be returned.
+        return REPLACED if is_product else found
+
+    def is_only_read(self, path: str) -> bool:
+        """Return whether nothing suggests that the attempt writes a path."""
+        use = self.uses[path]
+        if use == READ and not self._has_spawned:
+            return True
+        return use in (NAMED, READ) and self.marks.get(path) == DECLARED and path not in self.returned
+
+    def is_own_change(self, path: str, load_writes: Callable[[], Writes]) -> bool:
+        """Return whether the attempt, and not somebody else, counts as having changed a path."""
+        if self.is_only_read(path):
+            return False
+        if self.uses[path] not in (NAMED, READ) or path in self.returned or self.marks.get(path) != CACHED:
+            return True
+        # A library or a program got the path, so either may have happened. Repeating a cached function is the safer
+        # mistake, unless it would add to a log or a database twice, or work on what the run has made for it.
+        if self.find_use(path) != REPLACED:
+            return True
+        return any(write.stamp == self.before[path] for write in load_writes().by_path.get(path, ()))
 
 
 class WriteLog:
@@ -245,6 +315,10 @@ class WriteLog:
             self.note(attempt, writer, [path], use)
         else:
             _append(self._locate(attempt), f'\n[{_quote(path)}, {_quote(writer)}, "{use}", null, null]')
+
+    def mark_inputs(self, attempt: str, writer: str, paths: Iterable[str], mark: str) -> None:
+        """Record that some paths from `note` are inputs that are `DECLARED`, `CACHED`, or only `READ` by the code."""
+        append_lines(self._locate(attempt), ([path, writer, mark, None, None] for path in paths))
 
     def note_patterns(self, attempt: str, writer: str, patterns: Iterable[str]) -> None:
         """Record that an attempt may from now on write the files of some absolute glob patterns or directories."""
@@ -274,6 +348,17 @@ class WriteLog:
             if get_stamp(path) != stamp and not writes.is_left_by_calls(path)
         }
 
+    def find_edited_input(self, attempt: str, writes: Writes) -> str:
+        """Return a file that somebody else has changed since an attempt got it, or nothing."""
+        notes = _Notes(read_lines(self._locate(attempt)))
+        for path, stamp in notes.before.items():
+            is_changed = is_file(stamp) and get_stamp(path) != stamp
+            if is_changed and not notes.is_own_change(path, lambda: writes) and not writes.is_left_by_calls(path):
+                return path
+        # The attempt may have been closed, while the scheduler has yet to learn that it has ended.
+        edits = read_lines(os.path.join(self.directory, _EDITS_FILE))
+        return next((path for path, _, name in edits if name == attempt and not writes.is_left_by_calls(path)), "")
+
     def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
         """Record what an attempt that has ended has changed.
 
@@ -283,39 +368,33 @@ class WriteLog:
             outputs: The paths that its declared outputs match.
 
         Returns:
-            The paths that it has changed or returned, each with its use.
+            The paths that it has changed or returned, each with its use. An input that a cached function may have
+            replaced is `NAMED`: the log does not have that change, but the cache must watch the file.
         """
-        lines = read_lines(self._locate(attempt))
-        before: dict[str, Stamp] = {}
-        uses: dict[str, str] = {}
-        returned = {}
-        tails: dict[str, int | None] = {}
-        has_spawned = any(line[2] == SPAWNED for line in lines)
-        for path, _, use, stamp, tail in lines:
-            if use == RETURNED:
-                returned[path] = RETURNED
-            elif use not in (SPAWNED, PATTERN):
-                before.setdefault(path, stamp)
-                tails.setdefault(path, tail)
-                uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
-        named = [path for path, use in uses.items() if use == NAMED and not is_file(before[path])]
+        notes = _Notes(read_lines(self._locate(attempt)))
+        before = notes.before
+        named = [path for path, use in notes.uses.items() if use == NAMED and not is_file(before[path])]
         for path in (*_list_new_entries(named, before), *outputs):
             before.setdefault(path, None)
-            uses.setdefault(path, NAMED)
+            notes.uses.setdefault(path, NAMED)
+        load_writes = cache(self.load)
         writes = {}
-        for path, use in uses.items():
-            after = get_stamp(path)
-            # If the function has only read a file, somebody else has changed it.
-            if after != before[path] and (use != READ or has_spawned):
-                found = _infer_use(path, before[path], tails.get(path)) if use in (NAMED, READ) else use
-                is_product = found == APPENDED and path in returned  # A log would not be returned.
-                writes[path] = Write(writer, REPLACED if is_product else found, after, attempt)
+        edits = {}
+        for path, stamp in before.items():
+            if (after := get_stamp(path)) == stamp:
+                continue
+            if notes.is_own_change(path, load_writes):
+                writes[path] = Write(writer, notes.find_use(path), after, attempt)
+            else:
+                edits[path] = after
         self.add(writes.items())
-        if any(line[2] == PATTERN for line in lines):
+        append_lines(os.path.join(self.directory, _EDITS_FILE), ([*edit, attempt] for edit in edits.items()))
+        if notes.has_patterns:
             append_lines(os.path.join(self.directory, _PERIODS_FILE), self.list_periods(attempt))
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))
-        return {**{path: write.use for path, write in writes.items()}, **returned}
+        uses = {path: NAMED for path in edits if not notes.is_only_read(path)}
+        return uses | {path: write.use for path, write in writes.items()} | dict.fromkeys(notes.returned, RETURNED)
 
     def load(self) -> Writes:
         """Return what has been written so far, including what running attempts are known to be writing."""
@@ -330,7 +409,9 @@ class WriteLog:
         for path, writer, use, *_ in running:
             if use in (CREATED, UPDATED, APPENDED, REPLACED):
                 by_path.setdefault(path, []).append(Write(writer, use, STILL_OPEN))
-        return Writes(by_path, (Period(*line) for line in read_lines(os.path.join(self.directory, _PERIODS_FILE))))
+        periods = [Period(*line) for line in read_lines(os.path.join(self.directory, _PERIODS_FILE))]
+        edits = {path: stamp for path, stamp, _ in read_lines(os.path.join(self.directory, _EDITS_FILE))}
+        return Writes(by_path, periods, edits)
 
     def _locate(self, attempt: str) -> str:
         return f"{self.directory}/{_ATTEMPT_PREFIX}{attempt}"

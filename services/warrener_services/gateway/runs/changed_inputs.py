@@ -18,6 +18,7 @@ from typing import NamedTuple
 from warrener.config.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
 from warrener.messages.files import InputQuery, parse_task_files
+from warrener.model.ids import AttemptRef
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import get_job_queue
 from warrener.model.task_states import HELPER_ROLES, TaskRole, TaskState
@@ -174,6 +175,7 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
                 is_fast=row.spec.has_fast_inputs,
                 time_s=time.timestamp(),
                 recorded=recorded,
+                attempt="" if recorded else AttemptRef(run.id, row.n, row.attempt).file_name,
             )
             yield _Check(name, row.task_queue if is_job else "", query)
 

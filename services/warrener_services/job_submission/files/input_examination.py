@@ -534,10 +534,21 @@ class InputExaminer:
         spec = JobSpec.model_validate(query.job)
         is_in_project = await run_in_thread(self._files.get_project_dir, spec) is not None
         writes = await self._load_writes(batch, query)
-        changes = ChangeFinder(spec, time_s, writes, is_in_project=is_in_project, is_local=self._files.host.is_local)
+        changes = ChangeFinder(
+            spec,
+            time_s,
+            writes,
+            is_in_project=is_in_project,
+            is_local=self._files.host.is_local,
+            has_write_log=query.chain is not None and not query.lacks_script_files,
+        )
         if recorded is None:
+            change = ""
+            if query.chain and query.attempt:
+                log = self._files.writes.open_write_log(query.chain)
+                change = await run_in_thread(changes.find_edited_input, log, query.attempt)
             upload = None if is_in_project else await batch.files.load_upload(spec.code)
-            return await run_in_thread(changes.find_newer_source, self._files.access, upload)
+            return change or await run_in_thread(changes.find_newer_source, self._files.access, upload)
         manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
         if recorded.inputs and not manifests:
             return "" if now and now.digest == recorded.input_digest else "the list of its inputs is no longer stored"

@@ -430,6 +430,7 @@ class JobFiles(JobStorage):
             if (directory := self.get_project_dir(spec)) is None:
                 return ""
             outputs = hash_project_outputs(directory, spec, reader) if spec.outputs else ""
+            assignment.is_uncacheable |= self.writes.has_stopped_writing(spec, uses)
             left = self.writes.record_left(spec, uses, outputs)
             names = add_absent_files(self.host.site, spec, absent)
             return digest_absent_files(names, left or outputs) if names else left

@@ -1,11 +1,12 @@
 """Tells the changes to a job's inputs that a user has made from those that the job may have made itself.
 
-A path that a command or an argument merely names may just as well be an output, as in `sort -o sorted.txt`. If the job
-can write to it, then its deletion and any change while the job ran are attributed to the job. Otherwise a resumed run
-would repeat such a job every time. Declared inputs, scripts, and the files of a private directory always count.
+A path that a command or an argument merely names may just as well be an output, as in `sort -o sorted.txt`. A resumed
+run must not repeat such a job every time.
 
-What a later job of the same chain of runs has written in the project is no change either; see
-`warrener.sdk.watching.write_log`.
+A job keeps its result only if the files with which it started are the same, or were changed by the jobs of its own
+chain of runs. For a job in the project, `warrener.sdk.watching.write_log` says which files those have changed. If they
+have written a path, or if the log does not cover it, then its deletion and any change while the job ran are attributed
+to the job. This never applies to declared inputs, scripts, and the files of a private directory.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, drop_volatile
-from warrener.sdk.watching.write_log import Writes
+from warrener.sdk.watching.write_log import WriteLog, Writes
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 
@@ -28,6 +29,12 @@ from warrener.workflows.spec.task_kinds import JobSpec
 def is_script(entry: Entry) -> bool:
     """Return whether a file is a program, which jobs do not write to."""
     return entry.kind == "file" and bool(entry.path.endswith((".py", ".sh")) or entry.mode & 0o100)
+
+
+def list_real_paths(path: Path) -> list[str]:
+    """Return the real path of a file, and that of the symbolic link to it, which a job may remove or replace."""
+    link = [str(Path(os.path.realpath(path.parent), path.name))] if path.is_symlink() else []
+    return [os.path.realpath(path), *link]
 
 
 class ChangeFinder:
@@ -39,9 +46,13 @@ class ChangeFinder:
         is_in_project: Whether it works in the workflow's directory.
         writes: What the jobs of its chain have written.
         is_local: Whether it runs on this host's file system.
+        has_write_log: Whether the release that ran it is known to have kept a write log.
     """
 
-    def __init__(self, spec: JobSpec, time_s: float, writes: Writes, *, is_in_project: bool, is_local: bool) -> None:
+    def __init__(
+        self, spec: JobSpec, time_s: float, writes: Writes, *, is_in_project: bool, is_local: bool, has_write_log: bool
+    ) -> None:
+        self._is_logged = has_write_log and is_in_project and is_local and not spec.is_workflow_function
         self._writes = writes
         self._spec = spec
         self._time_s = time_s
@@ -58,13 +69,12 @@ class ChangeFinder:
     ) -> tuple[dict[str, str], dict[str, str]]:
         """Return the parts of a finished job's digest with its earlier files, and with the changes of users only."""
         if any(map(is_url, self._spec.inputs)):  # The downloaded objects count by their URLs instead.
-            before = {name: entry for name, entry in before.items() if name in now or self._may_write(entry)}
+            before = {name: entry for name, entry in before.items() if name in now or self._may_have_changed(entry)}
         others = {name: value for name, value in parts.items() if name not in now}
         old, new = ({name: entry.identity for name, entry in files.items()} for files in (before, now))
         for name in [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]:
-            is_by_job = self._may_write(now.get(name) or before[name]) and not (
-                name in now and self._is_newer(now[name])
-            )
+            is_writable = self._may_have_changed(before[name]) if name in before else self._may_write(now[name])
+            is_by_job = is_writable and not (name in now and self._is_newer(now[name]))
             if is_by_job or self._is_by_chain(now.get(name) or before[name]):
                 new.pop(name, None)
                 new |= {name: old[name]} if name in old else {}
@@ -81,6 +91,11 @@ class ChangeFinder:
                 return f"{entry.path} changed"
         return ""
 
+    def find_edited_input(self, log: WriteLog, attempt: str) -> str:
+        """Name a file that somebody else has changed since a running job in the project got it, or return nothing."""
+        path = log.find_edited_input(attempt, self._writes) if self._is_logged else ""
+        return path and path.removeprefix(f"{os.path.realpath(self._spec.directory or '/')}/") + " changed"
+
     def find_newer_source(self, access: LocalAccess, upload: UploadedFiles | None) -> str:
         """Name a source file of a running job that was changed after the job's dispatch, or return nothing."""
         reader = SourceReader(access, None)
@@ -95,6 +110,14 @@ class ChangeFinder:
             if is_relevant and self._is_newer(entry):
                 return f"{name} changed"
         return ""
+
+    def _may_have_changed(self, entry: Entry) -> bool:
+        """Return whether the job may have changed a file with which it started."""
+        if not self._may_write(entry):
+            return False
+        if not self._is_logged or entry.task != NO_TASK:
+            return True
+        return any(map(self._writes.list_calls, list_real_paths(Path(self._spec.directory or "/", entry.path))))
 
     def _may_write(self, entry: Entry) -> bool:
         is_in_place = self._is_in_project or entry.path[0] == "/"

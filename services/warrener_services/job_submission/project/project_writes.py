@@ -15,7 +15,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,10 +26,12 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import drop_encryption, get_named_files
-from warrener.sdk.watching.path_marks import PASS, UPDATE, WRITE
+from warrener.sdk.watching.path_marks import PASS, READ, UPDATE, WRITE
 from warrener.sdk.watching.write_log import (
     APPENDED,
+    CACHED,
     CREATED,
+    DECLARED,
     NAMED,
     REPLACED,
     RETURNED,
@@ -41,7 +43,7 @@ from warrener.sdk.watching.write_log import (
     iter_tree,
 )
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.inputs.changed_inputs import is_script
+from warrener_services.job_submission.inputs.changed_inputs import is_script, list_real_paths
 
 
 def get_writer(dispatch: Dispatch) -> str:
@@ -59,11 +61,12 @@ class ProjectWrites:
         """Return the write log of the chain that starts with a run."""
         return WriteLog(str((self._site.journals_dir / chain).absolute()))
 
-    def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Iterable[Entry]) -> None:
-        """Note the inputs that a job is allowed to change, and the other files that its code names."""
+    def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry]) -> None:
+        """Note the inputs with which a job starts, and the other files that its code names."""
         declared = PathPatterns(spec.inputs)
         names = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
-        paths = [*(os.path.realpath(directory / name) for name in names), *_list_outputs(spec, directory)]
+        paths = [path for name in names for path in list_real_paths(directory / name)]
+        paths += _list_outputs(spec, directory)
         named = get_named_files(spec.kwargs)
         written = (os.path.realpath(directory / name) for use in (PASS, WRITE, UPDATE) for name in named.get(use, ()))
         patterns = list[str]()
@@ -71,9 +74,39 @@ class ProjectWrites:
             is_file = os.path.isfile(path) or not (os.path.isdir(path) or re.search(r"[*?[]", path))  # noqa: PTH112, PTH113
             (paths if is_file else patterns).append(path)
         paths += filter(os.path.isfile, self.list_left(spec))
+        marked = self._classify_inputs(dispatch, spec, directory, inputs) if spec.function else {}
+        paths += marked.get(DECLARED, ())
         journal = self.open_write_log(dispatch.chain_id)
-        journal.note(dispatch.ref.file_name, get_writer(dispatch), paths, NAMED)
+        journal.note(dispatch.ref.file_name, get_writer(dispatch), dict.fromkeys(paths), NAMED)
+        for mark, found in marked.items():
+            journal.mark_inputs(dispatch.ref.file_name, get_writer(dispatch), found, mark)
         journal.note_patterns(dispatch.ref.file_name, get_writer(dispatch), patterns)
+
+    def _classify_inputs(
+        self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry]
+    ) -> dict[str, list[str]]:
+        """Return the real paths of the input files that a function is not known to write, by their marks."""
+        named = get_named_files(spec.kwargs)
+
+        def select(names: Sequence[str]) -> PathPatterns:
+            return PathPatterns(os.path.realpath(directory / name) for name in names)
+
+        written = select([*spec.outputs, *named.get(WRITE, ()), *named.get(UPDATE, ())])
+        read = select(named.get(READ, ()))
+        declared = PathPatterns(spec.inputs)
+        left = self._load_left(spec) if dispatch.is_cached else {}
+        marked: dict[str, list[str]] = {DECLARED: [], READ: [], CACHED: []}
+        for entry in inputs:
+            if entry.kind != "file" or (path := os.path.realpath(directory / entry.path)) in written:
+                continue
+            if entry.path in declared:
+                marked[DECLARED].append(path)
+            elif not is_script(entry):
+                if path in read:
+                    marked[READ].append(path)
+                if dispatch.is_cached and path not in left:
+                    marked[CACHED].append(path)
+        return marked
 
     def list_left(self, spec: JobSpec) -> Collection[str]:
         """Return the files that a function has left, if it is cached. Those that its code names are no inputs."""
@@ -88,9 +121,16 @@ class ProjectWrites:
         outputs = [*_list_outputs(spec, directory), *(path for period in periods for path in _iter_changed(period))]
         return journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs)
 
+    def has_stopped_writing(self, spec: JobSpec, uses: Mapping[str, str]) -> bool:
+        """Return whether a function has not written a file that its key lacks only because it had left that file.
+
+        It has probably read the file, and its key is that of a call for which the file does not exist.
+        """
+        return any(path not in uses and os.path.isfile(path) for path in self.list_left(spec))  # noqa: PTH113
+
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
         """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
-        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
+        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED, NAMED)}
         root = os.path.realpath(spec.directory or "/")
         passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
         made = {path: use for path, use in uses.items() if path in passed} | made  # These are no inputs from now on.
