@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from warrener.sdk.decorators import shell, workflow
+from warrener.sdk.decorators import shell, task, workflow
 from warrener.sdk.futures import current_run
 from warrener.sdk.snakefile.conversation import Conversation, build_script
 from warrener.sdk.snakefile.session import WRAPPER, Session, close_abandoned_sessions
@@ -77,6 +78,12 @@ def run_snakefile(
     return results
 
 
+@task(target="local", workdir="private")
+def keep_report(path: str) -> Path:
+    """Stores a copy of the report, which the run's page shows."""
+    return Path(shutil.copyfile(path, f"snakemake-report{Path(path).suffix}"))
+
+
 @workflow(driver={"workdir": "project"})
 def snakemake(
     snakefile: str, targets: list[str], config: dict[str, Any], options: list[str], report: str | None,
@@ -84,7 +91,7 @@ def snakemake(
 ) -> dict[str, Any]:  # fmt: skip
     """Runs a Snakefile."""
     results = run_snakefile(snakefile, targets, config=config, options=options, report=report, on_cluster=on_cluster)
-    paths: dict[str, Any] = {"report": results[-1]} if report else {}  # The run's page shows a returned path.
+    paths: dict[str, Any] = {"report": keep_report(os.path.abspath(report))} if report else {}
     for path in results:  # Only what lies in the project can come back from another host.
         is_outside = str(path).startswith(("../", ".snakemake/"))
         paths.setdefault("elsewhere" if is_outside else "results", []).append(str(path))
