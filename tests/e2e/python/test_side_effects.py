@@ -282,7 +282,7 @@ def test_cached_call_is_a_hit_only_while_its_files_are_there(project: Project) -
     assert [project.run()[1], project.run()[1]] == ["written returned", ""]
     (project.directory / "out/returned").write_text("edited")
     (project.directory / "out/written").write_text("edited")
-    assert project.run()[1] == "returned"
+    assert project.run()[1] == "written returned"
     (project.directory / "out/written").unlink()
     assert project.run()[1].startswith("written")
 
