@@ -532,9 +532,9 @@ def test_failed_samples_are_named_and_logs_needs_no_task(tmp_path: Path) -> None
         assert terminal.check_output("logs", "last") == "1\n2\n"
 
 
-@pytest.mark.parametrize("command", ["run", "validate"])
+@pytest.mark.parametrize("command", ["submit", "validate"])
 def test_snakefile_gets_directions(tmp_path: Path, command: str) -> None:
     (tmp_path / "Snakefile").write_text('rule all:\n    input: "a.txt"\n')
     done = Terminal.create(tmp_path).run(command, "Snakefile")
     assert done.returncode == 2
-    assert "snakemake --executor warrener" in done.stderr
+    assert "only `warrener run` takes" in done.stderr

@@ -93,7 +93,7 @@ def count_rows(counts: Counter[str]) -> int:
 
 def count_thread_calls(counts: Counter[str]) -> int:
     """Return the number of calls to threads that belong to one task. The others depend on the time that passes."""
-    shared = ("SqliteBackend", "Journal", "Follower", "write_lease")
+    shared = ("SqliteBackend", "RecordFile", "Follower", "write_lease")
     names = (name for name in counts if name.startswith("thread") and not any(part in name for part in shared))
     return sum(counts[name] for name in names)
 
