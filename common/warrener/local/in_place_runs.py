@@ -161,7 +161,8 @@ def _list_requested(
         return [], []
     files = _RunFiles(client, run.id)
     names = _list_reported(client, run)
-    paths, directories = list[str](), list[str]()
+    paths = list[str]()
+    directories = list[str]()
     if (published := list_published_files(client, run.id)) is not None and not is_url(published.directory):
         results = [posixpath.relpath(path, published.directory) for path in published.paths]
         if published.omitted:

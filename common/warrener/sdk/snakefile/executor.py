@@ -51,7 +51,7 @@ class _Link:
         self.session = Path(session)
         self.errors: dict[str, str | None] = {}
         """The jobs that have ended, and have not been reported to Snakemake yet."""
-        self.has_news = threading.Event()
+        self.has_update = threading.Event()
         self._descriptor = descriptor
         threading.Thread(target=self._receive, daemon=True).start()
 
@@ -63,7 +63,7 @@ class _Link:
         with suppress(OSError):
             for line in open(self._descriptor, "rb", buffering=0, closefd=False):  # noqa: SIM115
                 self.errors.update([json.loads(line)])
-                self.has_news.set()
+                self.has_update.set()
         os.killpg(0, signal.SIGKILL)
 
 
@@ -154,8 +154,8 @@ class Executor(RemoteExecutor):
                 self.report_job_error(info, msg=f"{error}\n")
 
     async def sleep(self) -> None:
-        self._link.has_news.wait()  # Nothing else runs on this event loop.
-        self._link.has_news.clear()
+        self._link.has_update.wait()  # Nothing else runs on this event loop.
+        self._link.has_update.clear()
 
     def handle_job_success(self, job: Any) -> None:
         """Delete the files of a job, once Snakemake has recorded its end."""
@@ -173,7 +173,7 @@ class Executor(RemoteExecutor):
     def shutdown(self) -> None:
         with self.lock:
             self.wait = False
-        self._link.has_news.set()
+        self._link.has_update.set()
         self.wait_thread.join()
         self._send_results()
 

@@ -42,7 +42,7 @@ class SnakemakeCommand:
 
 
 def _add_values(args: Sequence[str], names: Sequence[str], values: Sequence[str]) -> list[str]:
-    """Append values to an option that takes several. Snakemake heeds only the last use of an option."""
+    """Append values to an option that takes several. Snakemake respects only the last use of an option."""
     words = [word for arg in args for word in (arg.split("=", 1) if arg.partition("=")[0] in names else [arg])]
     uses = [n for n, word in enumerate(words) if word in names]
     if not uses:

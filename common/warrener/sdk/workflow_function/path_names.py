@@ -131,7 +131,8 @@ class PathNames:
             nonlocal is_private
             start = arguments.get(match[1], _MISSING) if match[1] else self._read_variable(match[2])
             value, is_complete = _take_steps(start, STEP.findall(match[3]))
-            before, after = match.string[: match.start()][-1:], match.string[match.end() :][:1]
+            before = match.string[: match.start()][-1:]
+            after = match.string[match.end() :][:1]
             is_sum = ANY_MARK.search((before + after).replace("\6", "").replace("\7", ""))
             if is_complete and (isinstance(value, (str, PurePath)) or (_is_scalar(value) and not is_sum)):
                 text = ANY_MARK.sub("", str.__str__(value) if isinstance(value, str) else str(value))
@@ -266,7 +267,9 @@ def _iter_shell_arguments(command: str) -> Iterator[tuple[str, str]]:
     """Yield the use and the unquoted text of each argument in a command line. The text may be one argument itself."""
     yield PASS, command
     lexer = shlex.shlex(command.replace("\\\n", ""), posix=True, punctuation_chars=_SHELL_OPERATORS)
-    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
+    lexer.whitespace = " \t\r"
+    lexer.whitespace_split = True
+    lexer.commenters = ""
     program = operator = ""
     with suppress(ValueError):  # A quote is not closed.
         for word in lexer:
