@@ -5099,7 +5099,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 8
+      maxItems: 9
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -5136,6 +5136,10 @@ components:
           type: string
         default: ''
         title: Touched By
+      - default: ''
+        maxLength: 200
+        title: Unclear Input
+        type: string
       type: array
     TaskKind:
       description: The kind of a task. Workers run the first four kinds, and the scheduler handles the others itself.
@@ -5187,6 +5191,7 @@ components:
         files:
           $ref: '#/components/schemas/TaskFiles'
           default:
+          - ''
           - ''
           - ''
           - ''

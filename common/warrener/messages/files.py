@@ -81,6 +81,7 @@ class TaskFiles(NamedTuple):
         found: Those of its optional outputs and the files of its splits that exist, one on each line.
         left: For a cached function, the digest of the files that it has left in the project and of its outputs.
         touched_by: The run in which `--touch` has accepted these outputs, if the job has not computed them.
+        unclear_input: An input to which either a cached function or somebody else has added while it ran.
     """
 
     outputs: _OptionalDigest = ""
@@ -91,6 +92,7 @@ class TaskFiles(NamedTuple):
     found: Annotated[str, Field(max_length=MAX_FOUND_LENGTH)] = ""
     left: ShortDigest = ""
     touched_by: RunIdText | Literal[""] = ""
+    unclear_input: Annotated[str, Field(max_length=MAX_KEY_FILE_NAME_CHARS), SanitizeForStorage] = ""
 
     def matches_project(self, project_outputs: str | None) -> bool:
         """Return whether the project still has what the attempt has left there. See `InputDigests`."""
@@ -110,7 +112,7 @@ class TaskFiles(NamedTuple):
     def text(self) -> str:
         """The form in which the database keeps this."""
         is_long = self.written or self.found or self.left
-        fields = self if self.touched_by else self[:-1] if is_long else self[:-4]
+        fields = self if self.unclear_input else self[:8] if self.touched_by else self[:7] if is_long else self[:4]
         return json.dumps(fields, separators=(",", ":"))
 
 

@@ -38,7 +38,7 @@ class RerunChoice(StrEnum):
     """What a person can choose if continuing a run has two readings."""
 
     KEEP_WORK = "keep-work"
-    """Reuse the finished work, although a cleanup has run since."""
+    """Reuse the finished work, although a cleanup has run since, or an input may have changed under it."""
     REPEAT_WORK = "repeat-work"
     """Repeat the finished work that is not cached."""
     OLD_CONFIG = "old-config"

@@ -408,7 +408,7 @@ def test_call_fails_like_a_new_one_if_its_input_was_deleted(project: Project, re
     [
         ("", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
         ("cache=True, outputs='rates.csv'", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
-        ("cache=True", '["sh", "-c", "printf 2 | tee -a $0", "rates.csv"]', "12"),
+        ("", '["sh", "-c", "printf 2 | tee -a $0", "rates.csv"]', "12"),
     ],
 )
 def test_resume_keeps_a_call_whose_program_has_changed_its_file(
@@ -418,6 +418,47 @@ def test_resume_keeps_a_call_whose_program_has_changed_its_file(
     _interrupt_second_call(project)
     project.terminal.check_output("run", "flow.py")
     assert rates.read_text() == expected
+
+
+def _append(path: Path, text: str) -> None:
+    with path.open("a") as file:
+        file.write(text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("choice", "expected"), [("repeat-work", "'12'"), ("keep-work", "'1'")])
+def test_resume_asks_who_has_appended_to_the_input_of_a_program(project: Project, choice: str, expected: str) -> None:
+    rates = _write_rates_workflow(project, *READERS["passed to a program"])
+    _interrupt_second_call(project, lambda: _append(rates, "2"))
+    refused = project.terminal.run("run", "flow.py")
+    assert refused.returncode != 0
+    assert "rates.csv changed while get_rate was using it" in refused.stderr
+    assert f"Returned: {expected}" in project.terminal.check_output("run", "flow.py", "--choose", choice)
+    assert "Returned: '12'" in project.terminal.check_output("run", "flow.py")
+
+
+@pytest.mark.slow
+def test_killed_command_asks_too_who_has_appended_to_an_input(project: Project) -> None:
+    rates = _write_rates_workflow(project, *READERS["passed to a program"])
+    with project.terminal.start_until("holding read", "run", "flow.py", "--force") as (process, _):
+        _append(rates, "2")
+        (project.root / "hold-read").unlink()
+        assert process.stdout is not None
+        assert any("holding after" in line for line in process.stdout)
+    assert "rates.csv changed while get_rate was using it" in project.terminal.run("run", "flow.py").stderr
+
+
+@pytest.mark.slow
+def test_file_that_grows_during_every_call_stays_an_input(project: Project) -> None:
+    rates = _write_rates_workflow(project, *READERS["passed to a program"])
+    (project.root / "hold-after").unlink()
+    for row in "34":
+        (project.root / "hold-read").touch()
+        with project.terminal.start_until("holding read", "run", "flow.py") as (process, _):
+            _append(rates, row)
+            (project.root / "hold-read").unlink()
+            process.communicate(timeout=60)
+    assert "Returned: '134'" in project.terminal.check_output("run", "flow.py")
 
 
 @pytest.mark.slow

@@ -13,8 +13,9 @@ seen to use. When the attempt has ended, however that happened, the worker moves
 `writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
 
 A stamp does not say who has changed a file, and a person may edit an input at any time before the worker sees the end
-of the attempt. `_Notes.is_own_change` decides that, for running and for ended attempts. An input that has changed in
-any other way is no longer the one with which the call started, so a resume or a rerun repeats the call.
+of the attempt. `_Notes.find_author` decides that, for running and for ended attempts. An input that somebody else has
+changed is no longer the one with which the call started, so a resume or a rerun repeats the call. If the author is
+unclear, an unfinished call is repeated as well, and a person decides about one that has succeeded.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import stat
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
+from enum import Enum, auto
 from fnmatch import fnmatchcase
 from functools import cache
 from json.encoder import encode_basestring_ascii as _quote
@@ -60,6 +62,9 @@ DECLARED = "declared"
 CACHED = "cached"
 """An input of a cached function, which has promised that it can be repeated."""
 
+UNCLEAR = "unclear"
+"""Takes the place of the use of an input to which either the attempt or somebody else has added."""
+
 PATTERN = "pattern"
 """The attempt may write any file at or below a glob pattern, which is too costly to list for each attempt."""
 
@@ -86,12 +91,22 @@ class Write(NamedTuple):
         use: How the path was written.
         stamp: The stamp afterwards, or `STILL_OPEN`.
         attempt: The attempt of the call, whose name starts with its run.
+        is_unclear: Whether somebody else may have made the change instead.
     """
 
     writer: str
     use: str
     stamp: Stamp
     attempt: str = ""
+    is_unclear: bool = False
+
+
+class _Author(Enum):
+    """Who has changed a path during an attempt."""
+
+    ATTEMPT = auto()
+    OTHER = auto()
+    UNCLEAR = auto()
 
 
 class Period(NamedTuple):
@@ -278,17 +293,18 @@ class _Notes:
             return True
         return use in (NAMED, READ) and self.marks.get(path) == DECLARED and path not in self.returned
 
-    def is_own_change(self, path: str, load_writes: Callable[[], Writes]) -> bool:
-        """Return whether the attempt, and not somebody else, counts as having changed a path."""
+    def find_author(self, path: str, load_writes: Callable[[], Writes]) -> _Author:
+        """Return who counts as having changed a path."""
         if self.is_only_read(path):
-            return False
+            return _Author.OTHER
         if self.uses[path] not in (NAMED, READ) or path in self.returned or self.marks.get(path) != CACHED:
-            return True
+            return _Author.ATTEMPT
         # A library or a program got the path, so either may have happened. Repeating a cached function is the safer
-        # mistake, unless it would add to a log or a database twice, or work on what the run has made for it.
-        if self.find_use(path) != REPLACED:
-            return True
-        return any(write.stamp == self.before[path] for write in load_writes().by_path.get(path, ()))
+        # mistake, unless it would work on what the run has made for it, or add to a log or a database twice.
+        writes = [write for write in load_writes().by_path.get(path, ()) if not write.is_unclear]
+        if self.find_use(path) == REPLACED:
+            return _Author.ATTEMPT if any(write.stamp == self.before[path] for write in writes) else _Author.OTHER
+        return _Author.ATTEMPT if writes else _Author.UNCLEAR
 
 
 class WriteLog:
@@ -352,24 +368,29 @@ class WriteLog:
         """Return a file that somebody else has changed since an attempt got it, or nothing."""
         notes = _Notes(read_lines(self._locate(attempt)))
         for path, stamp in notes.before.items():
-            is_changed = is_file(stamp) and get_stamp(path) != stamp
-            if is_changed and not notes.is_own_change(path, lambda: writes) and not writes.is_left_by_calls(path):
+            if not is_file(stamp) or get_stamp(path) == stamp:
+                continue
+            if notes.find_author(path, lambda: writes) is not _Author.ATTEMPT and not writes.is_left_by_calls(path):
                 return path
         # The attempt may have been closed, while the scheduler has yet to learn that it has ended.
         edits = read_lines(os.path.join(self.directory, _EDITS_FILE))
         return next((path for path, _, name in edits if name == attempt and not writes.is_left_by_calls(path)), "")
 
-    def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
+    def close(
+        self, attempt: str, writer: str, outputs: Iterable[str] = (), *, has_succeeded: bool = True
+    ) -> dict[str, str]:
         """Record what an attempt that has ended has changed.
 
         Args:
             attempt: The name of the attempt.
             writer: The signature of its call.
             outputs: The paths that its declared outputs match.
+            has_succeeded: Whether its result may be reused. Otherwise, an unclear change counts as somebody else's.
 
         Returns:
             The paths that it has changed or returned, each with its use. An input that a cached function may have
-            replaced is `NAMED`: the log does not have that change, but the cache must watch the file.
+            replaced is `NAMED`: the log does not have that change, but the cache must watch the file. One to
+            which it may have added is `UNCLEAR`.
         """
         notes = _Notes(read_lines(self._locate(attempt)))
         before = notes.before
@@ -383,8 +404,9 @@ class WriteLog:
         for path, stamp in before.items():
             if (after := get_stamp(path)) == stamp:
                 continue
-            if notes.is_own_change(path, load_writes):
-                writes[path] = Write(writer, notes.find_use(path), after, attempt)
+            author = notes.find_author(path, load_writes)
+            if author is _Author.ATTEMPT or (author is _Author.UNCLEAR and has_succeeded):
+                writes[path] = Write(writer, notes.find_use(path), after, attempt, author is _Author.UNCLEAR)
             else:
                 edits[path] = after
         self.add(writes.items())
@@ -394,7 +416,8 @@ class WriteLog:
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))
         uses = {path: NAMED for path in edits if not notes.is_only_read(path)}
-        return uses | {path: write.use for path, write in writes.items()} | dict.fromkeys(notes.returned, RETURNED)
+        uses |= {path: UNCLEAR if write.is_unclear else write.use for path, write in writes.items()}
+        return uses | dict.fromkeys(notes.returned, RETURNED)
 
     def load(self) -> Writes:
         """Return what has been written so far, including what running attempts are known to be writing."""

@@ -58,6 +58,8 @@ async def describe_changed_inputs(
         ConflictError: If that cannot be determined, or the run cannot continue with its definition.
     """
     await check_definition(gateway, run, check_files=not only)
+    if not (only or run.is_finished) and (unclear := await gateway.read(lambda tx: describe_unclear_change(tx, run))):
+        return unclear
     checks = await gateway.read(lambda tx: [*_iter_checks(tx, run)])
     checks = [check for check in checks if not only or check.query.n in only]
     is_lost = bool(run.env_id and gateway.local_server and gateway.local_server.find_env(run.env_id) is None)
@@ -94,6 +96,14 @@ async def describe_changed_inputs(
     ]
     more = [f"and {len(changes) - len(named):,} more"] if len(changes) > len(named) else []
     return "; ".join(named + more)
+
+
+def describe_unclear_change(tx: Transaction, run: RunRow) -> str:
+    """Name an input to which either a succeeded call of this very run or a person has added, or return nothing."""
+    for row in tx.tasks.list_by_run(run.id):
+        if row.attempt and row.state is TaskState.SUCCEEDED and (path := parse_task_files(row.files).unclear_input):
+            return f"{path} changed while {row.name} was using it"
+    return ""
 
 
 async def check_requested_files(gateway: GatewayContext, run: RunRow) -> None:

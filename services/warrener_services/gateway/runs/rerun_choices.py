@@ -2,6 +2,7 @@
 
     cause                                                 choices
     a cleanup has run after uncached work                 keep-work, repeat-work
+    a call or a person has added to the call's input      keep-work, repeat-work
     a file of `config` or `--params` has been edited      old-config, new-config
     a variable that the tasks use is no longer known      supply it, without-variables
 
@@ -43,6 +44,7 @@ from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
+from warrener_services.gateway.runs.changed_inputs import describe_unclear_change
 from warrener_services.gateway.runs.command_variables import list_unknown_variables
 
 _SELECTING_MODES = (RerunMode.FROM, RerunMode.ONLY)
@@ -116,7 +118,7 @@ async def decide_continuation(
     return Continuation(definition, params, has_new_config, repeats_work, await _decide_variables(gateway, request))
 
 
-# ── Cleanups ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Finished work ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def _decide_work(gateway: GatewayContext, request: _Request, mode: RerunMode | None) -> bool | None:
@@ -126,15 +128,23 @@ async def _decide_work(gateway: GatewayContext, request: _Request, mode: RerunMo
         return True
     if mode in _SELECTING_MODES or RerunChoice.KEEP_WORK in request.fields.choose:
         return False
-    cleanups, work = await gateway.read(lambda tx: _find_endangered_work(tx, request.old))
-    if not work:
+    if not (cause := await gateway.read(lambda tx: _describe_doubtful_work(tx, request.old))):
         return None
-    subject = f"cleanups {format_list(cleanups)} have" if cleanups[1:] else f"cleanup {cleanups[0]} has"
     raise request.refuse(
-        f"the {subject} run after {format_list(work)}, and may have undone that work",
+        cause,
         request.offer("Keep the finished work", RerunChoice.KEEP_WORK),
         request.offer("Repeat the finished work", RerunChoice.REPEAT_WORK),
     )
+
+
+def _describe_doubtful_work(tx: Transaction, run: RunRow) -> str:
+    """Say why the finished work of a run may or may not still hold, or return nothing."""
+    cleanups, work = _find_endangered_work(tx, run)
+    if work:
+        subject = f"cleanups {format_list(cleanups)} have" if cleanups[1:] else f"cleanup {cleanups[0]} has"
+        return f"the {subject} run after {format_list(work)}, and may have undone that work"
+    change = describe_unclear_change(tx, run)
+    return change and f"{change}; its result is outdated unless it has made that change itself"
 
 
 def _find_endangered_work(tx: Transaction, run: RunRow) -> tuple[list[str], list[str]]:

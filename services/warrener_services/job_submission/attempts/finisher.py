@@ -106,7 +106,7 @@ class JobFinisher:
             assignment.usage = _build_usage(ended, launched.job)
             if isinstance(ended, JobFinished) and ended.stop_reason is None and ended.error is None:
                 return ended  # It had already finished, perhaps while this host was suspended.
-            await await_uninterrupted(self._record_writes(launched))
+            await await_uninterrupted(self._record_writes(launched, has_succeeded=False))
             await await_uninterrupted(self._checkpoints.save(assignment))
             raise
         except Exception:
@@ -123,7 +123,8 @@ class JobFinisher:
             return resolve_output(launched.attempt, launched.job, ended, reader, tail, launched.redactor)
 
         async def finish() -> tuple[Json, UsedFiles, dict[str, str]]:
-            written = await self._record_writes(launched)
+            has_succeeded = isinstance(ended, JobFinished) and ended.exit_code == 0
+            written = await self._record_writes(launched, has_succeeded=has_succeeded)
             output, used = await self._read_rest(launched, follower, ended, read_result)
             return output, used, written
 
@@ -154,9 +155,11 @@ class JobFinisher:
             if follower.log.is_truncated:
                 await self.save_full_log(launched.handle, launched.redactor)
 
-    async def _record_writes(self, launched: LaunchedJob) -> dict[str, str]:
+    async def _record_writes(self, launched: LaunchedJob, *, has_succeeded: bool) -> dict[str, str]:
         attempt = launched.attempt
-        return await self._files.record_writes(attempt.assignment.dispatch, attempt.spec, launched.job.directory)
+        return await self._files.record_writes(
+            attempt.assignment.dispatch, attempt.spec, launched.job.directory, has_succeeded=has_succeeded
+        )
 
     async def _check_inputs(self, launched: LaunchedJob) -> tuple[str, list[str]]:
         attempt = launched.attempt

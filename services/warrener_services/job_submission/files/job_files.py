@@ -405,14 +405,16 @@ class JobFiles(JobStorage):
                 "outputs as well; if jobs share it as a log or a database, remove it from inputs",
             )
 
-    async def record_writes(self, dispatch: Dispatch, spec: JobSpec, directory: PurePath) -> dict[str, str]:
+    async def record_writes(
+        self, dispatch: Dispatch, spec: JobSpec, directory: PurePath, *, has_succeeded: bool
+    ) -> dict[str, str]:
         """Record what a job that has ended in a directory has changed, if that is the project. See `WriteLog.close`."""
         if not self.host.is_local or directory == get_job_dir(self.host.site, dispatch.ref, spec.inputs):
             return {}
         versions = self.open_versions(dispatch)
 
         def record() -> dict[str, str]:
-            uses = self.writes.end(dispatch, spec, Path(directory))
+            uses = self.writes.end(dispatch, spec, Path(directory), has_succeeded=has_succeeded)
             versions.end_job(dispatch.n, uses)
             return uses
 

@@ -41,6 +41,7 @@ from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import MAX_KEY_FILE_NAME_CHARS
 from warrener.model.ids import RunId
 from warrener.sdk.caller.state import format_own_variables
 from warrener.sdk.encoding import (
@@ -59,6 +60,7 @@ from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.watching.path_marks import UPDATE
+from warrener.sdk.watching.write_log import UNCLEAR
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
@@ -303,6 +305,13 @@ class FunctionJobs:
             databases = (name for name in get_named_files(spec.kwargs).get(UPDATE, ()) if name not in outputs)
             if changed := [name for name in databases if os.path.realpath(Path(job.directory, name)) in written]:  # noqa: ASYNC240
                 warnings.append(f"it will run again, because it changed {format_names(changed)}; add that to outputs")
+            if assignment.files and (unclear := [path for path, use in written.items() if use == UNCLEAR]):
+                name = unclear[0].removeprefix(f"{os.path.realpath(job.directory)}/")  # noqa: ASYNC240
+                assignment.files = assignment.files._replace(unclear_input=name[-MAX_KEY_FILE_NAME_CHARS:])
+                assignment.is_uncacheable = True
+                warnings.append(
+                    f"not cached, because {name} changed while it ran; if that is its log, open it in Python"
+                )
         return warnings
 
     async def _check_used_files(

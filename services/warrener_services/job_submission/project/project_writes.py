@@ -35,6 +35,7 @@ from warrener.sdk.watching.write_log import (
     NAMED,
     REPLACED,
     RETURNED,
+    UNCLEAR,
     UPDATED,
     Period,
     WriteLog,
@@ -112,14 +113,14 @@ class ProjectWrites:
         """Return the files that a function has left, if it is cached. Those that its code names are no inputs."""
         return self._load_left(spec) if PASS in get_named_files(spec.kwargs) else ()
 
-    def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> dict[str, str]:
+    def end(self, dispatch: Dispatch, spec: JobSpec, directory: Path, *, has_succeeded: bool) -> dict[str, str]:
         """Record what a job has changed, however it has ended. Return the result of `WriteLog.close`."""
         journal = self.open_write_log(dispatch.chain_id)
         databases = [os.path.realpath(directory / name) for name in get_named_files(spec.kwargs).get(UPDATE, ())]
         journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
         periods = journal.list_periods(dispatch.ref.file_name) if dispatch.is_cached else ()
         outputs = [*_list_outputs(spec, directory), *(path for period in periods for path in _iter_changed(period))]
-        return journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs)
+        return journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs, has_succeeded=has_succeeded)
 
     def has_stopped_writing(self, spec: JobSpec, uses: Mapping[str, str]) -> bool:
         """Return whether a function has not written a file that its key lacks only because it had left that file.
@@ -133,7 +134,8 @@ class ProjectWrites:
         made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED, NAMED)}
         root = os.path.realpath(spec.directory or "/")
         passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
-        made = {path: use for path, use in uses.items() if path in passed} | made  # These are no inputs from now on.
+        # These are no inputs from now on.
+        made = {path: use for path, use in uses.items() if path in passed and use != UNCLEAR} | made
         left = {path: use for path, use in made.items() if os.path.lexists(path)}
         record = self._locate_record(spec)
         if left:

@@ -435,12 +435,16 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
         if earlier is not None and earlier.kind == row.kind:
             rows.append(earlier)
             if _is_predecessor(earlier, earlier_run):
-                is_void = repeats_work and earlier.spec.cache is None and TaskFlag.OVERRIDDEN not in earlier.flags
+                is_void = repeats_work and _is_uncached(earlier) and TaskFlag.OVERRIDDEN not in earlier.flags
                 return _History(rows, None if selected_by or is_void else earlier, selected_by)
         repeats_work = repeats_work or earlier_run.repeats_work
         if selected_by is None and _is_selected(earlier_run, row):
             selected_by = earlier_run
     return _History(rows, selected_by=selected_by)
+
+
+def _is_uncached(row: TaskRow) -> bool:
+    return row.spec.cache is None or bool(parse_task_files(row.files).unclear_input)
 
 
 def _is_selected(run: RunRow, row: TaskRow) -> bool:
