@@ -131,10 +131,10 @@ def _check_first_result(department: Department) -> None:
     server, laptop = department.server, department.laptop
     department.edit_and_follow("Apply the installation file")
     laptop.run("mkdir texts; echo one two >texts/a.txt; echo three >texts/b.txt")
-    laptop.run("cat >words.yaml", read_block("A pipeline of files", "yaml", "README.md"))
+    laptop.run("cat >words.yaml", read_block("A pipeline of files", "yaml", "../README.md"))
     laptop.run("cat >token.txt", server.run("cat token.txt"))
     laptop.run(read_block("Run a workflow as a user", "sh"))
-    assert laptop.run("cat results/counts.txt") == "2\n1\n"
+    assert laptop.run("cat results/total.txt") == "3\n"
     department.run_as_bob(
         "cat >nightly.py; warrener run nightly.py -p day=2026-11-01; warrener deploy nightly.py",
         read_block("Run a workflow on a schedule", "python", "how-to/schedule.md"),
@@ -227,8 +227,8 @@ def _check_recovery(department: Department) -> None:
     department.run_as_bob("warrener auth login --with-token", department.server.run("cat token.txt"))
     assert department.run_as_bob(list_runs) == runs
     assert "30 2 * * *" in department.run_as_bob("warrener workflows schedules")
-    department.run_as_bob(f"warrener runs download {json.loads(runs)['runs'][-1]['id']} counts.txt")
-    assert department.laptop.run("cat counts.txt") == "2\n1\n"
+    department.run_as_bob(f"warrener runs download {json.loads(runs)['runs'][-1]['id']} total.txt")
+    assert department.laptop.run("cat total.txt") == "3\n"
     department.run_job("genomics-node1", 'test "$(hostname)" = node1')
     assert department.node.run("pgrep -ou warrener-genomics") == worker
     # The new server lacks the data directory of one pool.
