@@ -1,4 +1,4 @@
-"""The plans of the chaos campaigns. docs/explanation/reliability.md has the main results."""
+"""The plans of the chaos campaigns. docs/explanation/reliability.md describes the method."""
 
 from __future__ import annotations
 
