@@ -25,6 +25,8 @@ from generators.base import DOCS
 _ROOT = DOCS.parent
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)(#[^)\s]*)?(?=\))")
 _CHILD_LINK = re.compile(r"\[([^]\n]+)\]\(([\w-]+(?:/README)?\.md)\)")
+_ADOPTED_SECTIONS = {"development": ["Design decisions <../decisions/README.md>"]}
+"""The sections that the sidebar shows inside another one, although their directories are beside it."""
 _MERMAID = re.compile(r"^```mermaid\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _SCHEME = "repository"
 _MAX_SHOWN_BYTES = 200_000
@@ -68,6 +70,7 @@ def _add_navigation(index: Path, text: str) -> str:
     """
     labels = {link: label for label, link in _CHILD_LINK.findall(text) if link != index.name}
     children = [f"{label} <{link}>" for link, label in labels.items()]
+    children += _ADOPTED_SECTIONS.get(index.parent.name, [])
     title, _, body = text.partition("\n")
     return "\n".join([title, "", "```{toctree}", ":hidden:", *children, "```", body])
 

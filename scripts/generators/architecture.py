@@ -1,4 +1,4 @@
-"""Generate the picture and the table of packages in docs/explanation/architecture.md from the import contracts."""
+"""Generate the picture and the table of packages in docs/development/architecture.md from the import contracts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from generators.base import replace_section
 
-FILE = "explanation/architecture.md"
+FILE = "development/architecture.md"
 ROOT = Path(__file__).parents[2]
 _SIDE_PREFIX = "Side: "
 

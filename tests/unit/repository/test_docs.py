@@ -157,7 +157,8 @@ def test_every_alert_kind_is_documented_with_its_severity() -> None:
 
 
 def _glossary() -> set[str]:
-    args = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "reference/glossary.md").read_text(), re.MULTILINE)
+    glossaries = "".join(page.read_text() for page in DOCS.glob("*/glossary.md"))
+    args = re.findall(r"^\| \*\*(.+?)\*\* \|", glossaries, re.MULTILINE)
     assert len(args) == len(set(args)), "a term is defined twice"
     return {token for row in args for token in row.split(", ")}
 
@@ -192,7 +193,7 @@ def test_paths_in_pages_for_contributors_exist() -> None:
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services",
               "tests": "tests"}  # fmt: skip
     hypothetical = {"gateway/pages/", "warrener_services/"}
-    for page in ("explanation/architecture.md", "how-to/extending.md", "../CONTRIBUTING.md"):
+    for page in ("development/architecture.md", "development/extending.md", "../CONTRIBUTING.md"):
         named = re.findall(r"`(library|scheduler|gateway|services|tests)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in hypothetical]
         assert paths
