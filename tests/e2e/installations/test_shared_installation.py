@@ -137,7 +137,7 @@ def _check_first_result(department: Department) -> None:
     assert laptop.run("cat results/total.txt") == "3\n"
     department.run_as_bob(
         "cat >nightly.py; warrener run nightly.py -p day=2026-11-01; warrener deploy nightly.py",
-        read_block("Run a workflow on a schedule", "python", "how-to/schedule.md"),
+        read_block("In Python", "python", "reference/schedules.md"),
     )
     department.follow("Check the installation")
     department.wait_for_mail("To: ops@example.org")

@@ -69,8 +69,8 @@ def test_site_builds_without_warnings_and_is_complete(tmp_path: Path) -> None:
         "not in the sidebar"
     )
     assert list_undocumented(tmp_path) == []
-    groups = dict(re.findall(r'"sidebar-group">(.*?)</li>.*?href="(.*?)"', pages[tmp_path / "how-to/schedule.html"]))
-    assert (groups["Writing workflows"], groups["Automating"]) == ("process-each-file.html", "#")
+    groups = dict(re.findall(r'"sidebar-group">(.*?)</li>.*?href="(.*?)"', pages[tmp_path / "how-to/web-ui.html"]))
+    assert (groups["Writing workflows"], groups["Running workflows"]) == ("sweep-parameters.html", "#")
     [diagram] = re.findall(r'src="\.\./(_images/diagram-.*?)"', pages[tmp_path / "development/architecture.html"])
     assert ">scheduler<" in (tmp_path / diagram).read_text()
 

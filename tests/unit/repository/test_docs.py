@@ -138,7 +138,7 @@ def test_asyncapi_contract_covers_every_message_and_has_valid_refs() -> None:
     ("example", "page"),
     [
         ("submit_by_amqp.py", "reference/amqp.md"),
-        ("calls.py", "reference/client.md"),
+        ("calls.py", "how-to/call-functions.md"),
     ],
 )
 def test_documented_examples_match_example_files(example: str, page: str) -> None:
