@@ -72,7 +72,7 @@ def test_site_builds_without_warnings_and_is_complete(tmp_path: Path) -> None:
     groups = dict(re.findall(r'"sidebar-group">(.*?)</li>.*?href="(.*?)"', pages[tmp_path / "how-to/web-ui.html"]))
     assert (groups["Writing workflows"], groups["Running workflows"]) == ("sweep-parameters.html", "#")
     [diagram] = re.findall(r'src="\.\./(_images/diagram-.*?)"', pages[tmp_path / "development/architecture.html"])
-    assert ">scheduler<" in (tmp_path / diagram).read_text()
+    assert ">services/scheduler<" in (tmp_path / diagram).read_text()
 
 
 def test_link_check_finds_missing_pages_anchors_and_remote_resources(tmp_path: Path) -> None:
