@@ -13,13 +13,15 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+import tarfile
 import tomllib
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 from warrener.formats.json_utils import Json
 from warrener.fs.confined_reader import UnreadableFileError
@@ -42,6 +44,9 @@ _PLATFORM_MARKERS = {
     "osx-arm64": "sys_platform == 'darwin' and platform_machine == 'arm64'",
 }
 """The conda platforms on which jobs can run, with their environment markers (PEP 508)."""
+_DEFAULT_BUILD_REQUIREMENTS = ("setuptools>=40.8.0",)
+"""What installers use for a source archive that declares none."""
+_PROJECT_FILE_PATTERN = re.compile(r"[^/]+/pyproject\.toml")
 _FIXED_BUILD_TIME = "315532800"
 """1980-01-01, the earliest time in a zip file. With it, the same sources give the same wheel."""
 
@@ -134,6 +139,50 @@ def _read_uv_lock(root: Path, directory: Path, *, builds_local: bool) -> LockedS
     if builds_local:
         pip |= _build_wheels(directories, versions)
     return LockedSoftware({"pip": pip}, _join_versions(versions))
+
+
+def lock_build_requirements(archive: BinaryIO, python: str, directory: Path) -> str:
+    """Return a `pylock.toml` with the wheels that the build of a package needs. This runs none of their code.
+
+    Args:
+        archive: The package's source archive.
+        python: The version of Python that will build it, on any platform.
+        directory: A directory in the project whose settings of uv apply.
+
+    Raises:
+        UnreadableFileError: If the archive is invalid, or a requirement has no wheel.
+    """
+    from packaging.requirements import Requirement
+
+    try:
+        declared = tomllib.loads(_read_project_file(archive)).get("build-system", {})
+        requirements = [Requirement(text) for text in declared.get("requires", _DEFAULT_BUILD_REQUIREMENTS)]
+    except (ValueError, EOFError, tarfile.TarError, zipfile.BadZipFile) as error:
+        raise UnreadableFileError(f"its build requirements cannot be read: {error}") from None
+    with TemporaryDirectory(prefix="warrener-") as scratch:
+        path = Path(scratch, "requirements.in")
+        path.write_text("".join(f"{requirement}\n" for requirement in requirements), encoding="utf-8")
+        result = _run_uv(
+            directory, "pip", "compile", str(path), "--universal", "--only-binary=:all:", "--format=pylock.toml",
+            "--no-header", f"--python={sys.executable}", f"--python-version={python}",
+        )  # fmt: skip
+    if result.returncode:
+        raise UnreadableFileError(f"uv finds no wheels for its build requirements: {result.stderr.strip()}")
+    return result.stdout
+
+
+def _read_project_file(archive: BinaryIO) -> str:
+    """Return the `pyproject.toml` of a source archive, or an empty string."""
+    archive.seek(0)
+    if archive.read(2) == b"PK":
+        with zipfile.ZipFile(archive) as zipped:
+            name = next(filter(_PROJECT_FILE_PATTERN.fullmatch, zipped.namelist()), None)
+            return zipped.read(name).decode() if name else ""
+    archive.seek(0)
+    with tarfile.open(fileobj=archive) as tar:
+        name = next(filter(_PROJECT_FILE_PATTERN.fullmatch, tar.getnames()), None)
+        file = tar.extractfile(name) if name else None
+        return file.read().decode() if file else ""
 
 
 def _run_uv(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -41,6 +42,23 @@ def score():
 def scores():
     return score()
 """
+BACKEND = """
+import shutil
+
+def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):
+    import builder
+    shutil.copy("scoring-2-py3-none-any.whl", wheel_directory)
+    return "scoring-2-py3-none-any.whl"
+"""
+SOURCE_PROJECT = """
+[project]
+name = "scoring"
+version = "2"
+[build-system]
+requires = ["builder"]
+build-backend = "backend"
+backend-path = ["."]
+"""
 
 
 @pytest.fixture
@@ -69,6 +87,26 @@ def test_python_workflow_runs_in_its_locked_environment(project: Project, index_
     assert "Uploading scoring-2-py3-none-any.whl" in first
     assert "version 2, in Slurm: True" in first
     assert "Uploading scoring" not in project.run("warrener", "run", "flow.py", "--on", "HPC", "--dry-run")
+
+
+def test_package_without_a_wheel_is_built_on_the_host(project: Project, index_url: str, tmp_path: Path) -> None:
+    source = tmp_path / "scoring-2"
+    source.mkdir()
+    (source / "backend.py").write_text(BACKEND)
+    (source / "pyproject.toml").write_text(SOURCE_PROJECT)
+    shutil.move(tmp_path / "scoring-2-py3-none-any.whl", source)
+    shutil.make_archive(str(source), "gztar", tmp_path, source.name)
+    write_wheel(tmp_path, "builder", 1)
+    project.link_installation()
+    (project.directory / "pyproject.toml").write_text(PROJECT.format(url=index_url))
+    (project.directory / "flow.py").write_text(FLOW)
+    project.run(find_uv_bin(), "lock", "--python", get_ordinary_account().python)
+
+    first = project.run("warrener", "run", "flow.py", "--on", "HPC")
+
+    assert "Uploading builder-1-py3-none-any.whl" in first
+    assert "Uploading scoring-2.tar.gz" in first
+    assert "version 2" in first
 
 
 def test_first_use_installs_warrener(project: Project) -> None:

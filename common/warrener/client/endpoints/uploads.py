@@ -186,7 +186,13 @@ class UploadApi(InPlaceApi):
         if remote is not None and remote.location.host and locked.get("text"):
             from warrener.client.remote.wheels import WHEELS_SERVICE, send_wheels
 
-            send = partial(send_wheels, lock=locked["text"], python=locked.get("python"), notify=remote.notify)
+            send = partial(
+                send_wheels,
+                lock=locked["text"],
+                python=locked.get("python"),
+                directory=workflow.directory,
+                notify=remote.notify,
+            )
             remote.use_service(WHEELS_SERVICE, send)
         return workflow
 

@@ -1,6 +1,10 @@
 """Brings the wheels of a project's lock file to a host that cannot download them, over one channel to the agent.
 
+A package without a wheel for the host travels as its source archive, together with the wheels that its build needs.
+
 client  {"lock": TEXT, "python": VERSION}
+agent   {"sources": [WHEEL, ...], "python": VERSION} or {"error": TEXT}
+client  {"build_locks": [TEXT, ...]}, with the build requirements of each of those
 agent   {"missing": [WHEEL, ...]} or {"error": TEXT}
 client  for each of those, its size on a line, and then its bytes
 agent   {} or {"error": TEXT}
@@ -16,14 +20,17 @@ import secrets
 import tempfile
 from collections.abc import Callable
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any, BinaryIO
 
 from warrener.client.remote.protocol import AgentUnavailableError, Stream
 from warrener.core.errors import InvalidRequestError, describe_error
 from warrener.formats.redaction import redact_secrets
+from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.threads import run_in_thread
 from warrener.targets.environments.brought_wheels import (
     Wheel,
+    get_version,
     get_wheel_dir,
     list_urls,
     locate_requirements,
@@ -36,8 +43,10 @@ _PROBE_TIMEOUT_S = 3.0
 _DOWNLOAD_TIMEOUT_S = 60.0
 
 
-async def send_wheels(stream: Stream, lock: str, python: str | None, notify: Callable[[str], None]) -> None:
-    """Do the client's part.
+async def send_wheels(
+    stream: Stream, lock: str, python: str | None, directory: Path, notify: Callable[[str], None]
+) -> None:
+    """Do the client's part. `directory` is the workflow's, in which uv finds the project's package indexes.
 
     Raises:
         InvalidRequestError: If a wheel does not exist, or cannot be downloaded or stored.
@@ -46,18 +55,34 @@ async def send_wheels(stream: Stream, lock: str, python: str | None, notify: Cal
     reader, writer = stream
     with closing(writer):
         _send(writer, lock=lock, python=python)
+        reply = await _receive(reader)
+        sources = [Wheel(*fields) for fields in reply["sources"]]
+        build_locks = [await _lock_build(source, lock, reply["python"], directory) for source in sources]
+        _send(writer, build_locks=build_locks)
         missing = [Wheel(*fields) for fields in (await _receive(reader))["missing"]]
         if missing:
             notify("The host cannot reach the package index, so this machine brings the project's packages.")
         for number, wheel in enumerate(missing, start=1):
             notify(f"Uploading {wheel.name} ({number} of {len(missing)})")
             with tempfile.TemporaryFile() as file:
-                await _download(wheel, lock, file)
+                await _download(wheel, "".join([lock, *build_locks]), file)
                 try:
                     await _send_file(writer, file)
                 except ConnectionError:  # The reply says why the agent has stopped reading.
                     break
         await _receive(reader)
+
+
+async def _lock_build(source: Wheel, lock: str, python: str, directory: Path) -> str:
+    from warrener.workflows.lock_files import lock_build_requirements
+
+    with tempfile.TemporaryFile() as file:
+        await _download(source, lock, file)
+        try:
+            return await run_in_thread(lock_build_requirements, file, python, directory)
+        except UnreadableFileError as error:
+            problem = f"the host cannot reach the package index, and has to build {source.name}, but {error}"
+            raise InvalidRequestError(redact_secrets(problem)) from None
 
 
 async def _send_file(writer: asyncio.StreamWriter, file: BinaryIO) -> None:
@@ -98,7 +123,13 @@ async def receive_wheels(stream: Stream) -> None:
         try:
             is_needed = requirements.exists() or not await _can_download(list_urls(request["lock"]))
             wheels = select_wheels(request["lock"], request["python"]) if is_needed else []
-            missing = [wheel for wheel in wheels if not (get_wheel_dir() / wheel.name).exists()]
+            is_complete = requirements.exists() and not _list_missing(wheels)
+            sources = [] if is_complete else [wheel for wheel in wheels if wheel.is_source]
+            python = ".".join(map(str, get_version(request["python"])))
+            _send(writer, sources=sources, python=python)
+            build_locks = json.loads(await reader.readline())["build_locks"]
+            tools = [wheel for lock in build_locks for wheel in select_wheels(lock, python)]
+            missing = _list_missing([*tools, *wheels])
             _send(writer, missing=missing)
             for wheel in missing:
                 await _store(wheel, reader)
@@ -111,6 +142,10 @@ async def receive_wheels(stream: Stream) -> None:
             _send(writer, error=str(error))
         except OSError as error:
             _send(writer, error=f"cannot store the project's packages in {get_wheel_dir()}: {error.strerror}")
+
+
+def _list_missing(wheels: list[Wheel]) -> list[Wheel]:
+    return [wheel for wheel in dict.fromkeys(wheels) if not (get_wheel_dir() / wheel.name).exists()]
 
 
 async def _can_download(urls: list[str]) -> bool:

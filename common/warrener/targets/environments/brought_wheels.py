@@ -1,6 +1,7 @@
 """The wheels of a project's lock file that a client has brought, because this host cannot download them.
 
 ~/.local/share/warrener/wheels/NAME.whl      a wheel
+~/.local/share/warrener/wheels/NAME.tar.gz   the source archive of a package that has no wheel for this host
 ~/.local/share/warrener/wheels/DIGEST.txt    the requirements that replace one lock file, once all have arrived
 """
 
@@ -25,6 +26,11 @@ class Wheel(NamedTuple):
     url: str
     sha256: str
 
+    @property
+    def is_source(self) -> bool:
+        """Whether it is a source archive, from which the installer has to build the wheel."""
+        return not self.name.endswith(".whl")
+
 
 def get_wheel_dir() -> Path:
     """Return the directory with the user's wheels."""
@@ -33,27 +39,28 @@ def get_wheel_dir() -> Path:
 
 def locate_requirements(lock: str, python: str | None) -> Path:
     """Return the path of the file that replaces a `pylock.toml` for a version of Python, or else for this one."""
-    key = f"{platform.machine()} {_get_version(python)} {lock.strip()}"
+    key = f"{platform.machine()} {get_version(python)} {lock.strip()}"
     return get_wheel_dir() / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.txt"
 
 
 def list_urls(lock: str) -> list[str]:
-    """Return the URL of a wheel of each package of a `pylock.toml` that has one."""
-    wheels = (package["wheels"][0] for package in tomllib.loads(lock).get("packages", ()) if package.get("wheels"))
-    return [wheel["url"] for wheel in wheels if "url" in wheel]
+    """Return the URL of a file of each package of a `pylock.toml` that has one."""
+    packages = tomllib.loads(lock).get("packages", ())
+    files = (package["wheels"][0] if package.get("wheels") else package.get("sdist", {}) for package in packages)
+    return [file["url"] for file in files if "url" in file]
 
 
 def select_wheels(lock: str, python: str | None) -> list[Wheel]:
-    """Return the wheels of a `pylock.toml` that an installer would choose on this host.
+    """Return the files of a `pylock.toml` that an installer would choose on this host.
 
     Raises:
-        InvalidRequestError: If a package has none.
+        InvalidRequestError: If a package has neither a suitable wheel nor a source archive.
     """
     from packaging.markers import Marker
     from packaging.tags import compatible_tags, cpython_tags
     from packaging.utils import parse_wheel_filename
 
-    major, minor = version = _get_version(python)
+    major, minor = version = get_version(python)
     tags = [*cpython_tags(version), *compatible_tags(version, f"cp{major}{minor}")]
     ranks = {tag: len(tags) - position for position, tag in reversed([*enumerate(tags)])}
     environment = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.99"}
@@ -67,6 +74,8 @@ def select_wheels(lock: str, python: str | None) -> list[Wheel]:
             continue
         best = max((wheel for wheel in package.get("wheels", ()) if "url" in wheel), key=rank, default=None)
         if best is None or not rank(best):
+            best = package.get("sdist", {})
+        if "url" not in best:
             raise InvalidRequestError(
                 f"the host cannot reach the package index, and the lock file has no wheel of {package['name']} for "
                 f"Python {major}.{minor} on it; lock a version that has one, or give the tasks a `container`"
@@ -80,7 +89,8 @@ def _get_file_name(wheel: dict[str, Any]) -> str:
     return unquote(urlsplit(wheel["url"]).path).rpartition("/")[2]
 
 
-def _get_version(python: str | None) -> tuple[int, int]:
+def get_version(python: str | None) -> tuple[int, int]:
+    """Return the major and minor number of a version of Python, or else of this one."""
     if not python or "." not in python:
         return sys.version_info.major, sys.version_info.minor
     major, minor, *_ = python.split(".")
