@@ -572,7 +572,7 @@ class DryRunTaskView(ResponseModel):
 
 
 class AssumedTableView(ResponseModel):
-    """A table or list of a `for_each` that a task would write again, and that a dry run assumes to stay the same."""
+    """A table of a `for_each`, or the names of the files of its pattern, which a dry run assumes to stay the same."""
 
     path: LongString
     task: LongString = Field(description="The task that writes it.")

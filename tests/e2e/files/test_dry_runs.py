@@ -63,6 +63,31 @@ def test_large_copies_are_announced_once_before_the_run_starts(tmp_path: Path) -
     assert output.index(note) < output.index("Started run")
 
 
+@pytest.mark.parametrize(
+    ("parts", "source"),
+    [("parts/{part}.txt", {}), ("parts/*.txt", {"for_each": "parts/{part}.txt"})],
+    ids=["split", "glob"],
+)
+def test_dry_run_names_the_jobs_behind_written_files(tmp_path: Path, parts: str, source: dict[str, str]) -> None:
+    count = {"inputs": "parts/{{ part }}.txt", "outputs": "{{ part }}.n", "shell": "wc {{ inputs }} >{{ outputs }}"}
+    tasks = {
+        "cut": {"inputs": "rows", "outputs": parts, "shell": "cp rows parts/a.txt; cp rows parts/b.txt"},
+        "count": count | source,
+        "total": {"inputs": "{{ part }}.n", "outputs": "total", "shell": "cat {{ inputs }} > total"},
+    }
+    (tmp_path / "w.yaml").write_text(f"workflow: w\ntasks: {json.dumps(tasks)}\n")
+    (tmp_path / "rows").write_text("1\n")
+    terminal = Terminal.create(tmp_path)
+    terminal.check_output("run", "w.yaml")
+    (tmp_path / "rows").write_text("1\n2\n")
+
+    predicted = terminal.check_output("run", "w.yaml", "--dry-run")
+
+    assert "count[b]  will run: depends on cut, which will run" in predicted
+    assert "4 to run, 0 cached\nThis assumes that cut writes the same parts/*.txt as in its last run." in predicted
+    assert "4 ran" in terminal.check_output("run", "w.yaml")
+
+
 @pytest.mark.parametrize("workdir", ["private", "project"])
 def test_dry_run_and_why_say_that_they_assume_a_written_table_to_stay(tmp_path: Path, workdir: str) -> None:
     def write_tasks(comment: str, text: str) -> None:

@@ -1,7 +1,8 @@
 """Lets a dry run look past a table that a task would write again, by assuming that it stays the same.
 
 The task then provides the files of its last result, and no longer counts as a writer of the table. It still counts as
-the writer of its other outputs, so the tasks that read those depend on it as before.
+the writer of its other outputs, so the tasks that read those depend on it as before. For the files
+of a split or a glob, only their names are assumed to stay the same.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from itertools import chain
 from warrener.api.runs import AssumedTableView
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import TaskFailedError
-from warrener.workflows.planning.map_items import build_listing
+from warrener.workflows.planning.map_items import build_listing, list_links
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.planning.unresolved_spec import build_context
+from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.control_plane.runs.layers import DependencyGraph
 from warrener_services.gateway.dry_run.cache_lookups import CachePredictor
@@ -40,14 +42,23 @@ class AssumedTables:
         self._wanted: dict[int, set[str]] = {}
         """The tables that are read downstream of each task."""
         self._assumed: dict[int, set[str]] = {}
+        self._patterns: set[str] = set()
+        """Those of the wanted paths that stand for the matches of a glob."""
+        self._splits: dict[int, set[str]] = {}
+        """The patterns of the splits of each task."""
         for task in maps:
-            tables = _list_tables(dry_run, task)
+            for link in list_links(task.spec.get("for_each", {})) if task.is_unresolved else ():
+                if link.splits:
+                    self._splits.setdefault(link.n, set()).update(map(to_star_pattern, link.splits.values()))
+            files, patterns = _list_sources(dry_run, task)
+            self._patterns.update(patterns)
+            tables = [*files, *patterns]
             for upstream in graph.list_upstream(task.n) if tables else ():
                 self._wanted.setdefault(upstream.n, set()).update(tables)
 
     def may_write_table(self, task: TaskPlan) -> bool:
-        """Return whether a map downstream of a task reads a table."""
-        return task.n in self._wanted
+        """Return whether a map downstream of a task reads a table, a glob or one of its splits."""
+        return task.n in self._wanted or task.n in self._splits
 
     async def assume(self, task: TaskPlan, prediction: Prediction) -> None:
         """Give a task or an item that is not cached its last result, if it has one and writes a table."""
@@ -56,11 +67,15 @@ class AssumedTables:
             for table in sorted(self._wanted.get(task.n, ()))
             if any(path != ANY_FILE and may_overlap(path, table) for path in prediction.writes)
         ]
-        if tables and (layer := await self._cache.load_last_layer(prediction)):
+        splits = sorted(self._splits.get(task.n, ()))
+        layer, found = await self._cache.load_last_outputs(prediction) if tables or splits else (None, [])
+        if layer:
             prediction.layer = layer
-            prediction.unchanged = tables
-            self._assumed.setdefault(task.n, set()).update(tables)
-            for table in tables:
+            prediction.last_found = found if splits else ()
+            prediction.unchanged = [table for table in tables if table not in self._patterns]
+            prediction.same_matches = [table for table in tables if table in self._patterns] + splits
+            self._assumed.setdefault(task.n, set()).update(tables, splits)
+            for table in (*tables, *splits):
                 self.views.setdefault(table, AssumedTableView(path=table, task=prediction.name))
 
     def list_upstream(self, task: TaskPlan) -> Sequence[str]:
@@ -69,10 +84,11 @@ class AssumedTables:
         return sorted({*chain.from_iterable(self._assumed.get(one.n, ()) for one in upstream)})
 
 
-def _list_tables(dry_run: DryRunContext, task: TaskPlan) -> Sequence[str]:
-    """Return the files from which a map reads its items, unless their paths depend on the results of tasks."""
-    if task.is_unresolved and "files" in task.spec.get("for_each", {}).get("source", ()):
+def _list_sources(dry_run: DryRunContext, task: TaskPlan) -> tuple[Sequence[str], Sequence[str]]:
+    """Return the tables and the patterns that give a map its items, unless they depend on the results of tasks."""
+    if task.is_unresolved and "source" in task.spec.get("for_each", {}):
         with suppress(TaskFailedError, TemplateError), CpuTimeLimit(dry_run.gateway.cpu_clock):
             source = build_listing(task.spec, build_context(task.spec, {})).source
-            return source.files if source.in_run else ()
-    return ()
+            if source.in_run:
+                return (source.files, ()) if source.files else ((), [to_star_pattern(source.pattern)])
+    return (), ()

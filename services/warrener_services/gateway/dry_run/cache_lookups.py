@@ -157,14 +157,15 @@ class CachePredictor:
         }
         return compute_trace_id(item.spec, results, self._dry_run.run, _list_tickets(after), hash_layers(layers))
 
-    async def load_last_layer(self, prediction: Prediction) -> Layer | None:
-        """Return the outputs of the result that a task or an item has computed or used last, if it has one."""
+    async def load_last_outputs(self, prediction: Prediction) -> tuple[Layer | None, list[str]]:
+        """Return the outputs and the `found_paths` of the result that a task or an item has computed or used last."""
         read = self._dry_run.gateway.read
         entry = await read(lambda tx: tx.events.get_latest_result(prediction.task_id)) if prediction.task_id else None
         if entry is None:
-            return None
+            return None, []
         self._dry_run.near = await read(lambda tx: _load_holder(tx, entry)) or self._dry_run.near
-        return self._build_layer(parse_task_files(entry.files))
+        files = parse_task_files(entry.files)
+        return self._build_layer(files), files.found_paths
 
     def _build_layer(self, files: TaskFiles) -> Layer | None:
         return Layer(next(self._layer_numbers), files.outputs) if files.outputs else None

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.formats.json_utils import Json
+from warrener.messages.files import Layer
 from warrener.workflows.planning.item_builder import build_items, finish
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
@@ -80,11 +81,11 @@ class ItemLister:
         """Let a worker list the matches of a map's glob, or read its files."""
         source = listing.source
         files = self._dry_run.files
-        layers = (
-            self._upstream.list_layers(task, None, source.files or [to_star_pattern(source.pattern)])
-            if source.in_run
-            else []
-        )
+        layers: list[Layer] | Prediction = []
+        if source.in_run and source.files:
+            layers = self._upstream.list_layers(task, None, source.files)
+        elif source.in_run:
+            layers = self._upstream.list_layers_for_glob(task, to_star_pattern(source.pattern))
         if isinstance(layers, Prediction):
             return predict_unlisted(task, name, f"its items depend on {layers.name}")
         if self._upstream.may_files_appear(task) or isinstance(

@@ -17,6 +17,13 @@ from warrener_services.control_plane.runs.required_results import is_writer
 from warrener_services.gateway.dry_run.predictions import Prediction, TaskOutcome
 
 
+def _list_found(prediction: Prediction) -> Sequence[str]:
+    """Return the optional outputs and the files of splits that a task which would run is assumed to write."""
+    if not prediction.last_found:
+        return prediction.writes
+    return [*dict.fromkeys([*prediction.last_found, *(path for path in prediction.writes if "*" not in path)])]
+
+
 class Outcomes:
     """The outcomes of the tasks that have been visited, by task number."""
 
@@ -49,7 +56,7 @@ class Outcomes:
     def load_results(self, link: ItemLink, indexes: Iterable[int]) -> list[ItemResult]:
         """Return the results of some linked items. One that would run is assumed to write all its optional outputs."""
         return [
-            ItemResult(one.state, parse_task_files(one.entry.files).found_paths if one.entry else one.writes)
+            ItemResult(one.state, parse_task_files(one.entry.files).found_paths if one.entry else _list_found(one))
             for one in map(self._by_number[link.n].predictions.__getitem__, indexes)
         ]
 
@@ -60,7 +67,8 @@ class Outcomes:
             outcome = self._by_number[link.n]
             is_listed = outcome.items is not None or not link.is_map
             for one in outcome.predictions if link.splits or not is_listed else ():
-                if one.entry is None and one.state in (None, TaskState.SUCCEEDED):
+                is_known = one.entry is not None or (is_listed and one.last_found)
+                if not is_known and one.state in (None, TaskState.SUCCEEDED):
                     return one
             results = self.load_results(link, range(len(outcome.predictions) if link.splits else 0))
             items = outcome.items if link.is_map else LinkedItems().items

@@ -27,10 +27,12 @@ class Prediction:
         writes: The paths and patterns that it would write.
         is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
         reads: The paths and patterns that it would read, or nothing if they are not known.
-        layer: The manifest of the outputs in `entry`, if it has any. With `unchanged`, that of its last result.
+        layer: The manifest of the outputs in `entry`, if it has any. With `is_assumed`, that of its last result.
         task_id: Finds its last result. Only a cacheable task upstream of a table has it.
         unchanged: The tables that it is assumed to write as in its last result; see `assumed_tables.py`.
-        assumed_tables: The `unchanged` tables of its upstream tasks.
+        same_matches: The patterns for which it is assumed to write files with the same names as in its last result.
+        last_found: If the files of its splits are assumed to have the same names, the `found_paths` of that result.
+        assumed_tables: The `unchanged` tables and the `same_matches` of its upstream tasks.
         missing: Its temporary outputs, if a cache hit would come without them.
         producers: The tasks and items whose temporary outputs it may read.
     """
@@ -50,7 +52,14 @@ class Prediction:
     producers: Sequence[Prediction] = ()
     task_id: str = ""
     unchanged: Sequence[str] = ()
+    same_matches: Sequence[str] = ()
+    last_found: Sequence[str] = ()
     assumed_tables: Sequence[str] = ()
+
+    @property
+    def is_assumed(self) -> bool:
+        """Whether it would run, and its last result stands for the new one."""
+        return bool(self.unchanged or self.same_matches)
 
     @property
     def changed_paths(self) -> Sequence[str]:

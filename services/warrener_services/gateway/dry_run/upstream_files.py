@@ -49,8 +49,8 @@ class _WriterIndex:
                 insort(self.prefixes, prefix)
             self.by_prefix.setdefault(prefix, []).append((pattern, n, prediction))
 
-    def find(self, inputs: Sequence[str], upstream: Collection[int]) -> list[Prediction]:
-        """Return the predictions of the upstream tasks and items that may write one of these inputs."""
+    def find(self, inputs: Sequence[str], upstream: Collection[int], *, only_names: bool = False) -> list[Prediction]:
+        """Return the predictions of the upstream tasks and items that may change these inputs, or their names."""
         found: dict[Prediction, None] = {}
         for name in inputs:
             own = name.partition("*")[0]
@@ -59,7 +59,8 @@ class _WriterIndex:
             ]
             for prefix in (*(own[:length] for length in range(len(own))), *longer):
                 for pattern, n, prediction in self.by_prefix.get(prefix, ()):
-                    if n in upstream and name not in prediction.unchanged and may_overlap(pattern, name):
+                    is_same = name in prediction.unchanged or (only_names and name in prediction.same_matches)
+                    if n in upstream and not is_same and may_overlap(pattern, name):
                         found[prediction] = None
         return [*found]
 
@@ -102,6 +103,13 @@ class UpstreamFiles:
         writers += (uncached[position] for name in reads if uncached for position in outputs.find(name))
         return min(writers, key=is_uncertain) if writers else layers
 
+    def list_layers_for_glob(self, task: TaskPlan, pattern: str) -> list[Layer] | Prediction:
+        """Return the layers in which a map finds its files, or an uncached upstream task that may add or drop some."""
+        upstream = self._get_upstream(task)
+        if writers := self._writers.find([pattern], upstream.whole, only_names=True):
+            return min(writers, key=is_uncertain)
+        return [layer for layers in upstream.layers for layer in layers]
+
     def list_planned(self, task: TaskPlan, body: Mapping[str, Any]) -> list[str]:
         """Return what the upstream tasks that are not cached may write among the inputs and outputs of a job."""
         upstream = self._get_upstream(task)
@@ -141,7 +149,7 @@ class UpstreamFiles:
             if is_whole or outcome.items is None:
                 upstream.whole.add(n)
                 # For publishing, the files of a last result must not pass for files that will be made again.
-                given = (one for one in outcome.predictions if not (one.unchanged and task.role is TaskRole.PUBLISH))
+                given = (one for one in outcome.predictions if not (one.is_assumed and task.role is TaskRole.PUBLISH))
                 layers += (one.layer._replace(is_direct=is_direct) for one in given if one.layer)
             else:
                 upstream.layers.append(self._dry_run.files.pack(layers))
