@@ -132,6 +132,13 @@ async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
         _print_metrics(options, await asyncio.to_thread(measure_pilots, directory, tasks))
 
 
+async def _run_snakefile(options: argparse.Namespace, directory: Path) -> None:
+    """Compare a Snakefile of 100 short jobs on pilots with Snakemake's own Slurm plug-in."""
+    from benchmarks.snakefile import compare_with_slurm_plugin
+
+    _print_metrics(options, await asyncio.to_thread(compare_with_slurm_plugin, directory, options.tasks or 100))
+
+
 async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     """Run 4,096 cached queries for 5 keys on a fleet, and check that each key is computed once, without overlap."""
     from benchmarks.cache import cache
@@ -163,6 +170,7 @@ async def _run_transfers(options: argparse.Namespace, directory: Path) -> None:
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "transfers": _run_transfers,
     "pilots": _run_pilots,
+    "snakefile": _run_snakefile,
     "cache": _run_cache,
     "ui": _run_ui,
 }

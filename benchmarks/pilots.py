@@ -28,12 +28,13 @@ def measure_pilots(directory: Path, tasks: int) -> dict[str, Any]:
 
             def run(definitions: dict[str, Any], pilots: int = _MAX_JOBS) -> tuple[float, int]:
                 project.write("w.yaml", tasks=definitions)
-                before, started_s = _count_jobs(slurm), time.perf_counter()
+                before = slurm.count_jobs()
+                started_s = time.perf_counter()
                 command = project.start("warrener", "run", "w.yaml", "--target", CLUSTER, "--pilots", pilots, "--quiet")
                 output, _ = command.communicate()
                 if command.returncode:
                     raise RuntimeError(output)
-                return round(time.perf_counter() - started_s, 1), _count_jobs(slurm) - before
+                return round(time.perf_counter() - started_s, 1), slurm.count_jobs() - before
 
             chain_s, chain_jobs = run({f"t{n}": {"shell": "true", "needs": [f"t{n - 1}"][:n]} for n in range(20)})
             (pilots_s, _), (ordinary_s, _) = run(_build_map(tasks)), run(_build_map(tasks), pilots=0)
@@ -52,10 +53,6 @@ def measure_pilots(directory: Path, tasks: int) -> dict[str, Any]:
 
 def _build_map(count: int, script: str = "true") -> dict[str, Any]:
     return {"t": {"for_each": list(range(count)), "shell": script}}
-
-
-def _count_jobs(slurm: SlurmServer) -> int:
-    return len(slurm.run("squeue", "-h", "-r", "-t", "all").splitlines())
 
 
 def _compute_busy_share(records: str) -> float:

@@ -29,11 +29,11 @@ rule merge:
 """
 
 
-def create_environment(project: Project, directory: Path) -> None:
+def create_environment(project: Project, directory: Path, snakemake: Path = SNAKEMAKE) -> None:
     """Give a directory a `.venv` that has Snakemake. The ordinary user may be unable to run the tests' own."""
     project.run(get_ordinary_account().python, "-m", "venv", "--without-pip", directory / ".venv")
     (packages,) = directory.glob(".venv/lib/*/site-packages")
-    (packages / "snakemake.pth").write_text(str(next(SNAKEMAKE.glob("lib/*/site-packages"))))
+    (packages / "snakemake.pth").write_text(str(next(snakemake.glob("lib/*/site-packages"))))
     program = directory / ".venv/bin/snakemake"
     program.write_text(f'#!/bin/sh\nexec {directory}/.venv/bin/python -m snakemake "$@"\n')
     program.chmod(0o755)

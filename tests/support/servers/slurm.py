@@ -213,6 +213,10 @@ class SlurmServer:
             [str(_find_binary(command[0])), *command[1:]], description=command[0], env={**os.environ, **self.env}
         )
 
+    def count_jobs(self) -> int:
+        """Return how many jobs the controller knows, including those that ended within `MinJobAge`."""
+        return len(self.run("squeue", "-h", "-r", "-t", "all").splitlines())
+
     def _configure(self) -> None:
         (self.directory / "state").mkdir(parents=True, exist_ok=True)
         ports = [find_free_port() for _ in range(self._nodes)]
