@@ -6,7 +6,8 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from warrener.fs.project_environment import activate, find_inactive_venv
 from warrener.model.ids import sanitize_name
 from warrener.model.task_queues import LOCAL_TARGET
 from warrener.sdk.snakefile.controller import snakemake
+from warrener.sdk.snakefile.session import close_abandoned_sessions
 from warrener.sdk.snakefile.snakemake_command import DRY_RUN_OPTION, SnakemakeCommand
 from warrener_services.cli.input_parsing import read_params
 
@@ -49,6 +51,15 @@ class SnakefileRequest:
         command = SnakemakeCommand(self.snakefile, self.targets, self.config, self.options, on_cluster=self.on_cluster)
         return subprocess.call([program, *command.build_args()], env=variables)  # noqa: S603
 
+    @contextmanager
+    def unlock_after_interruption(self) -> Iterator[None]:
+        """Remove Snakemake's locks after Ctrl-C has stopped the run, so that plain `snakemake` can be used too."""
+        try:
+            yield
+        except KeyboardInterrupt:
+            close_abandoned_sessions("")
+            raise
+
 
 def read_snakefile_request(
     file: str,
@@ -65,6 +76,8 @@ def read_snakefile_request(
     touch: bool,
 ) -> SnakefileRequest:
     """Translate the options of `warrener run`. `passed` are those that only Snakemake knows."""
+    if not Path(file).is_file() and Path("workflow", file).is_file():  # Snakemake looks there too.
+        file = str(Path("workflow", file))
     if not Path(file).is_file():
         raise InvalidRequestError(f"{file}: no such file")
     target = target or load_configuration(Path.cwd(), profile).get("target") or LOCAL_TARGET

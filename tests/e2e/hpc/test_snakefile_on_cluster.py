@@ -40,7 +40,9 @@ def create_environment(project: Project, directory: Path, snakemake: Path = SNAK
 
 
 @pytest.mark.parametrize("pilots", [(), ("--pilots", "max=1,cpus=2")], ids=["jobs", "pilot"])
-def test_run_survives_the_loss_of_its_server_and_delivers_its_results(slurm: SlurmServer, pilots) -> None:
+def test_run_survives_the_loss_of_its_server_and_delivers_its_results(
+    slurm: SlurmServer, pilots: tuple[str, ...]
+) -> None:
     with open_project(slurm) as project:
         project.link_installation()
         project.env["WARRENER_IDLE_TIMEOUT"] = "20s"

@@ -186,6 +186,7 @@ def test_same_command_resumes_after_ctrl_c(tmp_path) -> None:
         command.send_signal(signal.SIGINT)
         command.communicate(timeout=TIMEOUT_S)
         wait_until_sync(lambda: not snakemake.is_running() or snakemake.status() == psutil.STATUS_ZOMBIE)
+        assert not any((tmp_path / ".snakemake/locks").iterdir())
 
     terminal.check_output("run", "Snakefile")
 
@@ -214,11 +215,64 @@ def test_failed_job_is_the_cause_and_its_envvars_are_hidden(tmp_path) -> None:
     assert list_leftovers(tmp_path) == []
 
 
-def test_missing_input_is_named(tmp_path) -> None:
-    done = create_project(tmp_path, 'rule a:\n    input: "absent.csv"\n').run("run", "Snakefile")
+@pytest.mark.parametrize(
+    ("snakefile", "options", "cause"),
+    [
+        ('rule a:\n    input: "absent.csv"\n', (), "absent.csv"),
+        ('rule a\n    output: "a"\n', (), "Expected name or colon"),
+        ("", ("--kep-going",), "unrecognized arguments: --kep-going"),
+    ],
+)
+def test_invalid_workflow_is_named(tmp_path, snakefile, options, cause) -> None:
+    done = create_project(tmp_path, snakefile).run("run", "Snakefile", *options)
 
-    assert done.returncode == 1
-    assert "absent.csv" in done.stdout.rpartition("Snakemake has failed")[2]
+    assert done.returncode == 2
+    assert cause in done.stderr
+    assert "usage:" not in done.stdout
+
+
+def test_limits_for_a_cluster_and_unused_environments_do_not_stop_a_job(tmp_path) -> None:
+    snakefile = """
+        import sys
+        rule large:
+            output: "out"
+            resources: mem_mb=10, slurm_partition="short"
+            conda: "env.yaml"
+            params: python=sys.executable
+            shell: "{params.python} -c 'print(len(bytes(1).ljust(400_000_000)))' > {output}"
+    """
+    (tmp_path / "env.yaml").write_text("dependencies: [gzip]")
+
+    create_project(tmp_path, snakefile).check_output("run", "Snakefile")
+
+    assert (tmp_path / "out").read_text() == "400000000\n"
+
+
+def test_force_does_not_apply_again_after_a_lost_snakemake(tmp_path) -> None:
+    snakefile = """
+        rule all:
+            input: "first", "second", "third"
+        rule first:
+            output: "first"
+            priority: 2
+            shell: "echo first >> starts; touch first"
+        rule second:
+            output: "second"
+            priority: 1
+            shell: "echo second >> starts; touch pid; until [ -e go ]; do sleep 0.1; done; touch second"
+        rule third:
+            output: "third"
+            shell: "echo third >> starts; touch third"
+    """
+    terminal = create_project(tmp_path, snakefile)
+    for name in ("first", "second", "third"):
+        (tmp_path / name).touch()
+    with start_blocked(terminal, "--force", "--jobs", "1") as command:
+        find_snakemake(terminal).kill()
+        (tmp_path / "go").touch()
+        output, _ = command.communicate(timeout=TIMEOUT_S)
+
+    assert (command.returncode, (tmp_path / "starts").read_text()) == (0, "first\nsecond\nthird\n"), output
 
 
 def test_missing_snakemake_says_what_to_install(tmp_path) -> None:

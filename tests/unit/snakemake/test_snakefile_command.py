@@ -31,13 +31,25 @@ def _project(tmp_path, monkeypatch) -> None:
 def test_unknown_options_go_to_snakemake(monkeypatch, typed, expected) -> None:
     program = Path("bin/snakemake")
     program.parent.mkdir()
-    program.write_text('#!/bin/sh\nshift 3; echo "$@" > args\n')
+    program.write_text('#!/bin/sh\nshift 4; echo "$@" > args\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", str(program.parent.absolute()))
 
     result = CliRunner().invoke(app, ["run", "Snakefile", "-n", *typed.split()])
 
     assert (result.exit_code, Path("args").read_text()) == (0, f"{expected}\n"), result.output
+
+
+def test_snakefile_is_found_in_the_standard_layout(monkeypatch) -> None:
+    Path("workflow").mkdir()
+    Path("Snakefile").rename("workflow/Snakefile")
+    Path("snakemake").write_text('#!/bin/sh\necho "$4" > args\n')
+    Path("snakemake").chmod(0o755)
+    monkeypatch.setenv("PATH", str(Path.cwd()))
+
+    CliRunner().invoke(app, ["run", "Snakefile", "-n"])
+
+    assert Path("args").read_text() == "--snakefile=workflow/Snakefile\n"
 
 
 def test_own_values_join_those_of_the_user() -> None:
@@ -47,6 +59,12 @@ def test_own_values_join_those_of_the_user() -> None:
 
     assert args[2:4] + args[5:] == ["--configfile", "a.yaml", "-R", "align", "out", "-k"]
     assert json.loads(Path(args[4]).read_text()) == {"n": "007"}
+
+
+def test_later_snakemake_forces_only_what_remains() -> None:
+    command = SnakemakeCommand("Snakefile", ["all"], {}, ["-F", "-R", "align", "sort", "-k"], on_cluster=True)
+
+    assert command.build_args(["out"], forces_only_these=True)[2:] == ["-k", "--forcerun", "out", "--", "all"]
 
 
 def test_old_snakemake_is_refused() -> None:

@@ -135,6 +135,8 @@ class ProgressPrinter:
         is_busy = bool(run.counts.get(TaskState.RUNNING))
         tasks = {task.name: task for task in run.tasks}
         for name, reason in waits.items():
+            if name.startswith("workflow-timer"):  # It only limits how long the function waits for other calls.
+                continue
             task = tasks.get(name)
             is_queued = task is not None and (task.state in UNSTARTED_STATES[:2] or task.items is not None)
             key = (name, task.attempt if task else 0, get_target_reason(task))

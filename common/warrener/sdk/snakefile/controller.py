@@ -11,9 +11,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from warrener.core.errors import InvalidWorkflowError
 from warrener.sdk.decorators import shell, task, workflow
 from warrener.sdk.futures import current_run
 from warrener.sdk.snakefile.conversation import Conversation, build_script
+from warrener.sdk.snakefile.forced_jobs import ForcedJobs
+from warrener.sdk.snakefile.job_resources import drop_cluster_limits
 from warrener.sdk.snakefile.session import WRAPPER, Session, close_abandoned_sessions
 from warrener.sdk.snakefile.snakemake_command import SnakemakeCommand
 from warrener.sdk.snakefile.snakemake_process import JobRequest, SnakemakeProcess, find_snakemake
@@ -55,6 +58,7 @@ def run_snakefile(
 
     Raises:
         subprocess.CalledProcessError: If a job fails.
+        InvalidWorkflowError: If Snakemake rejects the Snakefile, the options or the targets before it starts any job.
         RuntimeError: If Snakemake is missing or fails for another reason, or if this is not a workflow function.
     """
     if not (run := current_run().id):
@@ -66,6 +70,8 @@ def run_snakefile(
         with unwatched():  # The guards for a function's side effects would take these for a repetition.
             conversation.finish(**_run_to_end(command, conversation))
     assert conversation.end is not None
+    if "problem" in conversation.end:
+        raise InvalidWorkflowError([conversation.end["problem"]])
     if "error" in conversation.end:
         failures = [conversation.failures.get(fingerprint) for fingerprint in conversation.end["jobs"]]
         raise next(filter(None, failures), RuntimeError(conversation.end["error"]))
@@ -99,8 +105,13 @@ def snakemake(
 
 
 def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[str, Any]:
-    """Start Snakemake until it ends by itself. Return its `results` and `command`, or an `error` and its `jobs`."""
+    """Start Snakemake until it ends by itself.
+
+    Returns:
+        Its `results` and `command`, an `error` and the `jobs` that have failed, or the `problem` of the workflow.
+    """
     program = find_snakemake()
+    forced_jobs = ForcedJobs(conversation.chain_name)
     for _ in range(_MAX_STARTS):
         if not command.is_dry_run:
             close_abandoned_sessions(conversation.name)
@@ -110,24 +121,28 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
         try:
             # Forcing the finished jobs brings them to the executor, which lets Snakemake record how they were made.
             forced = [] if command.is_dry_run else session.take_finished_jobs()
-            process = SnakemakeProcess(program, command.build_args(forced), session.directory, session.lock)
+            remaining = forced_jobs.list_remaining()
+            args = command.build_args([*forced, *(remaining or ())], forces_only_these=remaining is not None)
+            process = SnakemakeProcess(program, args, session.directory, session.lock)
             try:
                 with _clean_up_on_sigterm(process, session, conversation):
-                    results = _serve(process, session, conversation)
+                    results = _serve(process, session, conversation, command)
             finally:
                 code = process.stop()
             conversation.wait_for_all()
             if code == 0:
                 session.forget_finished_jobs()
                 session.note_success()
+                forced_jobs.forget()
                 return {"results": results, "command": [program, command.build_args()]}
             error = process.describe_failure()
             if session.has_foreign_locks and ("LockException" in error or "IncompleteFilesException" in error):
-                error = _LOCKED_MESSAGE
-            if forced and "MissingRuleException" in error:  # Their rule may have been removed.
+                return {"error": _LOCKED_MESSAGE, "jobs": []}
+            if (forced or remaining) and "MissingRuleException" in error:  # Their rule may have been removed.
                 session.forget_finished_jobs()
+                forced_jobs.forget()
             elif code > 0:
-                return {"error": error, "jobs": [*conversation.failures]}
+                return {"error": error, "jobs": [*conversation.failures]} if process.has_started else {"problem": error}
         finally:
             session.close(is_interrupted=code < 0)
     return {"error": f"Snakemake was killed {_MAX_STARTS} times; its host may be short of memory", "jobs": []}
@@ -154,10 +169,11 @@ def _clean_up_on_sigterm(process: SnakemakeProcess, session: Session, conversati
         signal.signal(signal.SIGTERM, previous)
 
 
-def _serve(process: SnakemakeProcess, session: Session, conversation: Conversation) -> list[str]:
+def _serve(
+    process: SnakemakeProcess, session: Session, conversation: Conversation, command: SnakemakeCommand
+) -> list[str]:
     """Run the jobs of a Snakemake until it ends, and return the files that it was asked for."""
     results: list[str] = []
-    has_started = False
     wait_s = _MIN_WAIT_S
     while not process.has_ended:
         jobs: list[JobRequest] = []
@@ -165,11 +181,14 @@ def _serve(process: SnakemakeProcess, session: Session, conversation: Conversati
             jobs += message.get("jobs", ())
             results = message.get("results", results)
             if "started" in message:
-                has_started = True
                 session.note_snakemake_locks(message["started"])
-                process.hide_variables(message["envvars"])
-        if not has_started:
+                process.note_start(message["envvars"])
+                if command.is_forcing:
+                    ForcedJobs(conversation.chain_name).record(message["planned"])
+        if not process.has_started:
             session.note_snakemake_locks()
+        for job in () if command.on_cluster else jobs:
+            job["fields"] = drop_cluster_limits(job["fields"])
         if jobs or conversation.active:
             wait_s = _MIN_WAIT_S if jobs else wait_s
             ended = conversation.exchange(jobs, str(session.directory / WRAPPER), wait_s)

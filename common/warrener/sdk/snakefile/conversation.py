@@ -31,6 +31,7 @@ class Conversation:
 
     Attributes:
         name: The ID of the run, and the number of the call.
+        chain_name: Likewise, but with the ID of the first run of the chain.
         active: The fingerprint of each job that has not ended.
         failures: The exception of each job whose latest attempt has failed.
         end: What the call has ended with, if it has.
@@ -39,6 +40,7 @@ class Conversation:
     def __init__(self, run: str) -> None:
         _uses[run] += 1
         self.name = f"{run}-{_uses[run]}"
+        self.chain_name = f"{os.environ.get('WARRENER_RUN', run)}-{_uses[run]}"
         self._path = STATE_DIR.absolute() / "runs" / f"{self.name}.jsonl"
         self.active: dict[Future[Any], str] = {}
         self.failures: dict[str, BaseException] = {}

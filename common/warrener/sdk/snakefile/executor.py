@@ -2,7 +2,8 @@
 
 The two exchange lines of JSON over an inherited socket:
 
-    Snakemake sends   {"started": DIRECTORY, "envvars": […]}   once it has locked its directory
+    Snakemake sends   {"started": DIRECTORY, "envvars": […],   once it has locked its directory
+                       "planned": […]}                         a `PlannedOutput` for each job that will replace files
                       {"jobs": […]}                            with the `JobRequest` of each new job
                       {"results": […]}                         the files that were asked for
     it receives       [FINGERPRINT, ERROR]                     for each job that has ended; the error may be null
@@ -18,7 +19,7 @@ import shlex
 import signal
 import sys
 import threading
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
@@ -30,9 +31,11 @@ from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
 from snakemake_interface_executor_plugins.settings import CommonSettings
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.sdk.snakefile.forced_jobs import PlannedOutput
 from warrener.sdk.snakefile.job_identity import compute_fingerprint, get_rule, get_wildcards
 from warrener.sdk.snakefile.job_resources import convert_resources
-from warrener.sdk.snakefile.job_wrapper import ENVVARS_FILE, OUTPUTS_SUFFIX, RECORD_SUFFIX, SCRIPT_SUFFIX
+from warrener.sdk.snakefile.job_wrapper import ENVVARS_FILE, OUTPUTS_SUFFIX, RECORD_SUFFIX, SCRIPT_SUFFIX, read_stamp
+from warrener.sdk.snakefile.session import protect_again
 from warrener.sdk.snakefile.snakemake_process import LINK_VARIABLE, JobRequest, describe_unsupported
 
 common_settings = CommonSettings(
@@ -92,10 +95,12 @@ class Executor(RemoteExecutor):
         (self._link,) = _links
         self._new_jobs: list[JobRequest] = []
         self._fingerprints: dict[Any, str] = {}
+        self._is_listening = threading.Event()
         super().__init__(workflow, logger)  # This starts the status thread.
+        self._is_listening.wait()  # If there is nothing to do, a thread that is still starting would print an error.
         if envvars := self.envvars():
             (self._link.session / ENVVARS_FILE).write_text(json.dumps(envvars))
-        self._link.send(started=os.getcwd(), envvars=[*envvars])
+        self._link.send(started=os.getcwd(), envvars=[*envvars], planned=[*self._iter_planned_outputs()])
         self._send_results()  # Snakemake does not call `shutdown` if there is nothing to do.
 
     @property
@@ -122,6 +127,8 @@ class Executor(RemoteExecutor):
         fingerprint = self._fingerprints[job] = compute_fingerprint(job)
         path = self._link.session / fingerprint
         info = SubmittedJobInfo(job, fingerprint)
+        outputs = {str(name): os.path.abspath(name) for name in job.output if not name.is_storage}
+        protect_again(self._link.session, outputs.values())
         if path.with_suffix(RECORD_SUFFIX).exists():
             self.logger.info("This job has finished since the last Snakemake ended, so it is not repeated.")
             self.report_job_success(info)
@@ -131,7 +138,6 @@ class Executor(RemoteExecutor):
         except InvalidWorkflowError as error:
             raise WorkflowError(str(error)) from None
         self.write_jobscript(job, path.with_suffix(SCRIPT_SUFFIX))
-        outputs = {str(name): os.path.abspath(name) for name in job.output if not name.is_storage}
         path.with_suffix(OUTPUTS_SUFFIX).write_text(json.dumps(outputs))
         self.report_job_submission(info)  # This marks the outputs as incomplete, before the job can start.
         self._new_jobs.append(
@@ -154,6 +160,7 @@ class Executor(RemoteExecutor):
                 self.report_job_error(info, msg=f"{error}\n")
 
     async def sleep(self) -> None:
+        self._is_listening.set()
         self._link.has_update.wait()  # Nothing else runs on this event loop.
         self._link.has_update.clear()
 
@@ -176,6 +183,13 @@ class Executor(RemoteExecutor):
         self._link.has_update.set()
         self.wait_thread.join()
         self._send_results()
+
+    def _iter_planned_outputs(self) -> Iterator[PlannedOutput]:
+        for job in self.dag.needrun_jobs():
+            for name in job.output:
+                if not name.is_storage and (stamp := read_stamp(name)):
+                    yield PlannedOutput(str(name), os.path.abspath(name), stamp)
+                    break
 
     def _send_results(self) -> None:
         """Send the outputs of the jobs that were asked for. A rule such as `all` stands for its inputs."""

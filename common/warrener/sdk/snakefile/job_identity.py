@@ -34,7 +34,8 @@ def _describe(job: Any) -> str:
     rule = job.rule
     script = rule.script or rule.notebook
     code = [rule.shellcmd, rule.run_func_src, rule.wrapper, script and read_stamp(_locate(job, str(script)))]
-    software = [job.conda_env and job.conda_env.hash, job.container_img_url]
+    methods = {method.name for method in job.dag.workflow.deployment_settings.deployment_method}
+    software = ["CONDA" in methods and job.conda_env and job.conda_env.hash, job.container_img_url]  # It runs conda.
     files = [[*map(str, group)] for group in (job.input, job.output)]
     return repr([rule.name, job.wildcards_dict, files, [*job.params], job.shellcmd, code, software])
 

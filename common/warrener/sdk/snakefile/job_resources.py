@@ -58,6 +58,11 @@ def convert_resources(rule: str, cpus: int | None, resources: Mapping[str, Any])
     return {"resources": request, "target_options": options, **timeout}
 
 
+def drop_cluster_limits(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result of `convert_resources` for a job on this host, where Snakemake would enforce no limits."""
+    return {"resources": {name: value for name, value in fields["resources"].items() if name in ("cpus", "gpus")}}
+
+
 def _parse_slurm_extra(rule: str, text: str) -> dict[str, Any]:
     error = InvalidWorkflowError([f"rule {rule}: write slurm_extra as long options like --qos=long, got {text!r}"])
     try:

@@ -11,8 +11,10 @@ import json
 import os
 import secrets
 import shutil
+import stat
 import sys
 import zipfile
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -27,6 +29,8 @@ _INTERRUPTED_MARKER = STATE_DIR / "interrupted"
 """Says that files which Snakemake has marked as incomplete are those of jobs that no longer run."""
 _SESSION_LOCK = "session.lock"
 _SNAKEMAKE_LOCKS = "snakemake-locks.json"
+_UNPROTECTED_FILE = "unprotected.jsonl"
+"""Has the outputs of finished jobs that are writable only until Snakemake has handed their jobs to the executor."""
 _WRAPPER_MODULES = ("encoding.py", "redaction.py", "snakefile/envvars.py")
 
 
@@ -78,9 +82,18 @@ class Session:
                 outputs = json.loads(taken.read_bytes())
                 if all(read_stamp(path) == stamp for _, path, stamp in outputs):
                     names += [name for name, _, _ in outputs[:1]]
+                    self._unprotect(path for _, path, _ in outputs)
                 else:
                     taken.unlink()
         return names
+
+    def _unprotect(self, paths: Iterable[str]) -> None:
+        """Make some outputs writable, because Snakemake refuses to force the job of a `protected` one."""
+        for path in paths:
+            if not (mode := os.lstat(path).st_mode) & stat.S_IWUSR:
+                with (self.directory / _UNPROTECTED_FILE).open("a") as file:
+                    print(json.dumps(path), file=file)
+                os.chmod(path, mode | stat.S_IWUSR)
 
     def forget_finished_jobs(self) -> None:
         """Delete the records that Snakemake has had no use for."""
@@ -110,6 +123,15 @@ class Session:
             _INTERRUPTED_MARKER.unlink(missing_ok=True)
 
 
+def protect_again(session: Path, paths: Container[str] | None = None) -> None:
+    """Take back the permission to write that a session has given for some absolute paths, by default for all."""
+    with suppress(FileNotFoundError):
+        for path in map(json.loads, (session / _UNPROTECTED_FILE).read_text().splitlines()):
+            with suppress(FileNotFoundError):
+                if paths is None or path in paths:
+                    os.chmod(path, os.stat(path).st_mode & ~stat.S_IWUSR)
+
+
 def _close(directory: Path, *, is_interrupted: bool) -> None:
     (directory / OPEN_MARKER).unlink(missing_ok=True)
     with (directory / JOBS_LOCK).open("a+") as lock:
@@ -120,6 +142,7 @@ def _close(directory: Path, *, is_interrupted: bool) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
         if is_interrupted or any(directory.glob(f"*{SCRIPT_SUFFIX}")):
             _INTERRUPTED_MARKER.touch()
+        protect_again(directory)
         for record in directory.glob(f"*{RECORD_SUFFIX}"):
             _RECORDS_DIR.mkdir(exist_ok=True)
             record.replace(_RECORDS_DIR / record.name)

@@ -14,10 +14,16 @@ from warrener.sdk.snakefile.session import STATE_DIR, was_interrupted
 
 DRY_RUN_OPTION = "--dry-run"
 _CLUSTER_JOBS = 500
+_FORCE_FLAGS = ("--force", "-f", "--forceall", "-F")
+_FORCERUN_NAMES = ("--forcerun", "-R")
 
 
 class SnakemakeCommand:
-    """The arguments of `run_snakefile`, as Snakemake takes them."""
+    """The arguments of `run_snakefile`, as Snakemake takes them.
+
+    Attributes:
+        is_forcing: Whether the user's options make jobs run that are up to date.
+    """
 
     def __init__(
         self, snakefile: str | os.PathLike[str], targets: Sequence[str], config: Mapping[str, Any],
@@ -25,20 +31,37 @@ class SnakemakeCommand:
     ) -> None:  # fmt: skip
         if isinstance(targets, str) or isinstance(options, str):
             raise TypeError("targets and options are lists, such as ['report.html'] and ['--keep-going']")
-        limit = [f"--jobs={_CLUSTER_JOBS}"] if on_cluster else [f"--jobs={count_cpus()}", f"--cores={count_cpus()}"]
+        # On one host, `--resources mem_mb=` limits all jobs together.
+        on_one_host = [f"--jobs={count_cpus()}", f"--cores={count_cpus()}", "--set-resource-scopes=mem_mb=global"]
+        limits = [f"--jobs={_CLUSTER_JOBS}"] if on_cluster else on_one_host
+        self.on_cluster = on_cluster
         self.is_dry_run = DRY_RUN_OPTION in options
-        self._options = [f"--snakefile={os.fspath(snakefile)}", *limit, *options]
+        self.is_forcing = _drop_forcing(options) != [*options]
+        self._options = [*limits, f"--snakefile={os.fspath(snakefile)}", *options]
         self._targets = targets
         self._config = config
 
-    def build_args(self, forced: Sequence[str] = ()) -> list[str]:
+    def build_args(self, forced: Sequence[str] = (), *, forces_only_these: bool = False) -> list[str]:
         """Return the arguments, with some files that are to be created again."""
-        args = [*self._options, *(["--rerun-incomplete"] if was_interrupted() else [])]
+        args = _drop_forcing(self._options) if forces_only_these else [*self._options]
+        args += ["--rerun-incomplete"] if was_interrupted() else []
         if self._config:  # Snakemake's `--config` has no nested keys, and guesses types.
             args = _add_values(args, ("--configfile", "--configfiles"), [_store_config(self._config)])
         if forced:
-            args = _add_values(args, ("--forcerun", "-R"), forced)
+            args = _add_values(args, _FORCERUN_NAMES, forced)
         return [*args, *(["--", *self._targets] if self._targets else [])]
+
+
+def _drop_forcing(args: Sequence[str]) -> list[str]:
+    """Leave out the options that force jobs, with their values."""
+    kept = []
+    is_dropped = False
+    for arg in args:
+        if arg.startswith("-"):
+            is_dropped = arg.partition("=")[0] in (*_FORCE_FLAGS, *_FORCERUN_NAMES)
+        if not is_dropped:
+            kept.append(arg)
+    return kept
 
 
 def _add_values(args: Sequence[str], names: Sequence[str], values: Sequence[str]) -> list[str]:

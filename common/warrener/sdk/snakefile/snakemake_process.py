@@ -30,6 +30,7 @@ MISSING_MESSAGE = (
 _OLDEST_VERSION = 9
 _TAIL_LINES = 60
 _ERROR_PATTERN = re.compile(r"^(\w+(Error|Exception)\b|Error in |snakemake: error:)", re.MULTILINE)
+_USAGE_START = "usage: snakemake"
 _DRAIN_TIMEOUT_S = 5.0
 """How long to wait for the end of the output, which a background process of a local rule may keep open."""
 
@@ -65,6 +66,8 @@ def describe_unsupported(version: str) -> str:
 class SnakemakeProcess:
     """A running Snakemake, whose output is copied to this process's.
 
+    An error from before its first job is held back, because it becomes the message of the run's failure.
+
     Args:
         program: The result of `find_snakemake`.
         args: Its arguments.
@@ -73,10 +76,14 @@ class SnakemakeProcess:
 
     Attributes:
         has_ended: Whether it has closed its socket.
+        has_started: Whether it has accepted its options and the Snakefile, and has locked the directory.
     """
 
     def __init__(self, program: Sequence[str], args: Sequence[str], session: Path, lock: int) -> None:
         self.has_ended = False
+        self.has_started = False
+        self._held: list[str] = []
+        self._output_lock = threading.Lock()
         self._program = program
         self._socket, theirs = socket.socketpair()
         self._received = b""
@@ -100,9 +107,11 @@ class SnakemakeProcess:
         self._copier = threading.Thread(target=self._copy_output, daemon=True)
         self._copier.start()
 
-    def hide_variables(self, names: Iterable[str]) -> None:
-        """Keep the values of some environment variables out of the further output."""
-        self._redactor = SecretRedactor(select_secrets(os.environ.get(name, "") for name in names))
+    def note_start(self, envvars: Iterable[str]) -> None:
+        """Show all further output, except for the values of some environment variables."""
+        self._redactor = SecretRedactor(select_secrets(os.environ.get(name, "") for name in envvars))
+        self.has_started = True
+        self._release_output()
 
     def receive(self, timeout_s: float) -> list[dict[str, Any]]:
         """Return the messages that arrive first within a time."""
@@ -131,21 +140,34 @@ class SnakemakeProcess:
         code = self._process.wait()
         self._socket.close()
         self._copier.join(_DRAIN_TIMEOUT_S)
+        if code <= 0:
+            self._release_output()
         return code
 
     def describe_failure(self) -> str:
         """Return why it has failed, after `stop`."""
-        output = "".join(self._tail).strip()
+        output = "".join(self._held or self._tail).strip()
         output = output[found.start() :] if (found := _ERROR_PATTERN.search(output)) else output
         if "--executor" in output:  # Versions before 8 have no such option.
             version = subprocess.run([*self._program, "--version"], capture_output=True, text=True, check=False)  # noqa: S603
             if problem := describe_unsupported(version.stdout.strip()):
                 return problem
-        return f"Snakemake has failed: {output}"
+        return f"Snakemake has failed: {output}" if self.has_started else output
 
     def _copy_output(self) -> None:
         assert self._process.stdout is not None
         with self._process.stdout as lines:
             for line in lines:
-                self._tail.append(self._redactor.redact_text(line.decode(errors="replace")))
-                sys.stderr.write(self._tail[-1])
+                text = self._redactor.redact_text(line.decode(errors="replace"))
+                self._tail.append(text)
+                with self._output_lock:
+                    is_error = text.startswith(_USAGE_START) or _ERROR_PATTERN.match(text)
+                    if self._held or (is_error and not self.has_started):
+                        self._held.append(text)
+                    else:
+                        sys.stderr.write(text)
+
+    def _release_output(self) -> None:
+        with self._output_lock:
+            sys.stderr.write(self._redactor.redact_text("".join(self._held)))
+            self._held.clear()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener.model.task_states import TaskRole
 from warrener_services.cli.command_groups import command
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from warrener.workflows.planning.definition import WorkflowDefinition
 
 _SNAKEFILE = "a Snakefile"
+_INVALID_PREFIX = f"{InvalidWorkflowError.__module__}.{InvalidWorkflowError.__name__}: "
 _EXCLUSIONS = {
     "--publish-partial": ("--detach", "--in-process"),
     "--touch": ("--force", "--check-inputs", "--detach", "--in-process", "--publish-partial"),
@@ -164,6 +165,7 @@ def run(
         )  # fmt: skip
         if dry_run and not is_target_remote(Path.cwd(), profile, target) and (code := snakefile.run_dry()) is not None:
             raise typer.Exit(code)
+        ctx.with_resource(snakefile.unlock_after_interruption())
         dry_run, touch, outputs = False, False, None  # Snakemake sees to these.
     select = _build_selector(file, outputs or [], force=force, touch=touch) if outputs or touch else None
     if in_process:
@@ -328,6 +330,9 @@ def _run_to_end(
         run_to_end(workflow, on_progress=show, **options) as done,
     ):
         summary, hint = _handle_partial_results(done, publish=publish_partial)
+        message = summary.failure.task.message or "" if summary.failure and _is_snakefile(workflow) else ""
+        if message.startswith(_INVALID_PREFIX) and not as_json:
+            raise InvalidWorkflowError([message.removeprefix(_INVALID_PREFIX)])
         return print_summary(
             done.client,
             summary,
@@ -361,10 +366,14 @@ def _handle_partial_results(done: FinishedRun, *, publish: bool) -> tuple[RunSum
     return summary, ""
 
 
+def _is_snakefile(workflow: LoadedWorkflow) -> bool:
+    return workflow.function is not None and workflow.function.__module__.startswith("warrener.")
+
+
 def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
     from warrener.client.workflow_files import has_driver
 
-    if workflow.function and workflow.function.__module__.startswith("warrener."):
+    if _is_snakefile(workflow):
         return "To try again, repeat the command. Snakemake keeps what has finished."
     if not has_driver(workflow.definition.definition):
         return "To try again, repeat the command. Cached results are reused."
