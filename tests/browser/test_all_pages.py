@@ -34,7 +34,7 @@ NOT_LINKED = {
     "/login/oidc/callback",
 }
 """The sample data has no application or image, frames and scripts are not followed, and the rest is for logins."""
-SANDBOXED_FILE = r"/reports/\w+/\w+/[0-9a-f]{32}/"
+SANDBOXED_FILE = r"/reports/\w+/\w+/[0-9a-f]+/"
 """Matches the problems of the hostile sample's HTML file, whose script runs in a sandbox."""
 HOSTILE_MARKER = "<x-hostile"
 

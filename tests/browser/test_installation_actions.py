@@ -138,7 +138,7 @@ async def test_name_of_a_host_cannot_redirect_its_drain(
 async def test_script_encodes_names_as_the_templates_do(page: Page):
     names = ["".join(parts) for parts in product(["", "/", ".", "..", "?", "#", "%2e", "\\", "é"], repeat=3)]
     script = """async (names) => {
-        const { quoteSegment } = await import(new URL("actions.js", document.querySelector("script").src));
+        const { quoteSegment } = await import(new URL("form_requests.js", document.querySelector("script").src));
         return names.map(quoteSegment);
     }"""
     assert await page.evaluate(script, names) == [*map(quote_segment, names)]

@@ -129,6 +129,10 @@ class StartRunRequest(AttributedRequest):
         description="An earlier run whose definition and project to use. "
         "The default is the deployed definition, or else that of the latest run, preferring the caller's own.",
     )
+    version: Int64 | None = Field(
+        default=None,
+        description="The version of the deployment that the caller has seen. If there is another, nothing starts.",
+    )
     params: dict[str, Json] = Field(default={}, description="Values of the workflow's parameters.")
     param_texts: dict[str, Annotated[str, Field(max_length=100_000)]] = Field(
         default={},

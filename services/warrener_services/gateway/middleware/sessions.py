@@ -16,6 +16,7 @@ The key of a row is an HMAC of the secret that the browser holds. More inputs re
 
 A report code lets a sandboxed report, which gets no cookie, load its own files (see `web.pages.files`). It is stored
 like a login code. Its HMAC covers those files and the same binding as a session's, so it cannot be used to log in.
+The code ends with the key of its session's row, and works only while that row exists.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ LOGIN_CODE_LIFETIME = timedelta(hours=24)
 SESSION_LIFETIME = timedelta(hours=12)
 SESSION_IDLE_TIMEOUT = timedelta(hours=2)
 REPORT_CODE_LIFETIME = timedelta(hours=1)
+_REPORT_CODE_DIGITS = 32
 _USER_KEY = "user"
 """The key of the HMACs in the rows of users. It is too short to be a token of the gateway."""
 _EXTEND_INTERVAL = timedelta(minutes=1)
@@ -150,9 +152,11 @@ class SessionManager:
         digest = self._compute_code_digest(token if caller.is_built_in else _USER_KEY, code)
         return code, await self._add_code(digest, caller, LOGIN_CODE_LIFETIME)
 
-    async def create_report_code(self, caller: ApiCaller, subject: str, binding: SessionBinding) -> str:
-        """Return a code with which the caller's browser can read the files that `subject` stands for."""
-        code = secrets.token_hex(16)
+    async def create_report_code(
+        self, caller: ApiCaller, subject: str, binding: SessionBinding, session: Session | None
+    ) -> str:
+        """Return a code with which a browser can read the files that `subject` stands for, until it logs out."""
+        code = secrets.token_hex(_REPORT_CODE_DIGITS // 2) + (session.row.digest if session else "")
         token = self._tokens[0] if caller.is_built_in else _USER_KEY
         await self._add_code(_compute_report_digest(token, code, subject, binding), caller, REPORT_CODE_LIFETIME)
         return code
@@ -165,6 +169,8 @@ class SessionManager:
         def read(tx: Transaction) -> ApiCaller | None:
             row = tx.sessions.find_code(digests)
             if row is None or row.expires_at <= now:
+                return None
+            if (session_digest := code[_REPORT_CODE_DIGITS:]) and tx.sessions.find([session_digest]) is None:
                 return None
             return load_caller(tx, row.user, row.token_id, now)
 

@@ -179,6 +179,10 @@ async def start_run(
         raise ConflictError(
             f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
         )
+    if request.version is not None:
+        check_version(
+            name, request.version, source.schedule.deployed.version if source.schedule and not source.run else None
+        )
     declared = (await _get_summary(gateway, digest)).params
     params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, declared)
     params = merge_params(_get_copied_params(request, source.run), params)
@@ -186,13 +190,21 @@ async def start_run(
     if attach_files:
         definition, params = await attach_files(source.run.project if source.run else project, definition, params)
     if source.run is None:
-        changed = await asyncio.to_thread(json.loads, definition) if attach_files else None
+        is_fixed = attach_files or request.version is not None  # A new version may be deployed at any moment.
+        changed = await asyncio.to_thread(json.loads, definition) if is_fixed else None
         trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
         return await trigger_run(gateway, build_schedule_name(project, name), trigger, changed)
     owner = source.run.owner if current_access.get().caller.is_built_in else None
     fields = json.dumps({"owner": owner, "key": request.key, "params": params})
     body = f'{{"workflow":{definition},{fields.removeprefix("{")}'  # This avoids parsing a large definition twice.
     return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]
+
+
+def check_version(name: str, seen: int, deployed: int | None) -> None:
+    """Raise `ConflictError` unless the version of a workflow that a user has seen is the deployed one."""
+    if seen != deployed:
+        change = "has been withdrawn" if deployed is None else f"has been replaced by version {deployed}"
+        raise ConflictError(f"version {seen} of {name} {change}, so nothing was started; reload the page")
 
 
 def _find_source(tx: Transaction, project: str, name: str, source_run: str | None) -> _WorkflowSource:

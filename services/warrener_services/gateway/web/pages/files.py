@@ -29,7 +29,7 @@ from warrener.messages.run_files import MAX_PATH_LENGTH
 from warrener.model.users import Role
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, BrowserAccess
+from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, SESSION_SCOPE_KEY, BrowserAccess
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, RequestAccess, current_access
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.request_errors import describe_error
@@ -95,7 +95,7 @@ async def get_report_file(
     request: Request,
     run: Annotated[str, Path(pattern=r"^[0-9a-z]{1,64}$")],
     scope: Annotated[str, Path(pattern=rf"^({_PUBLISHED}|[0-9]{{1,4}})$")],
-    code: Annotated[str, Path(pattern=r"^[0-9a-f]{32}$")],
+    code: Annotated[str, Path(pattern=r"^[0-9a-f]{32}([0-9a-f]{64})?$")],
     path: Annotated[str, Path(max_length=MAX_PATH_LENGTH), SanitizeForStorage],
     *,
     gateway: GatewayDep,
@@ -174,7 +174,8 @@ async def _create_report_url(request: Request, gateway: GatewayContext, run: str
     scope = _PUBLISHED if await _is_published(gateway, run, path) else str(path.count("/"))
     binding = browsers.address.find_binding(request.scope)
     subject = _build_subject(run, scope, path)
-    code = await browsers.sessions.create_report_code(current_access.get().caller, subject, binding)
+    session = request.scope[SESSION_SCOPE_KEY]
+    code = await browsers.sessions.create_report_code(current_access.get().caller, subject, binding, session)
     return _build_report_prefix(request, run, scope, code) + quote(path)
 
 

@@ -4,6 +4,7 @@ import "./actions.js";
 import "./controls.js";
 import "./keyboard.js";
 import "./live.js";
+import "./logout.js";
 import "./preferences.js";
 import "./previews.js";
 import "./times.js";

@@ -1,6 +1,6 @@
 /** The behaviour of the components in `components.html`: clickable rows, selection, filters and copy buttons. */
 
-import { announce, createElement } from "./actions.js";
+import { announce, createElement } from "./elements.js";
 
 // Rows
 

@@ -11,7 +11,7 @@
  * six connections to a host.
  */
 
-import { createElement } from "./actions.js";
+import { createElement } from "./elements.js";
 import { morph, preserveView } from "./morph.js";
 import { formatTime } from "./times.js";
 

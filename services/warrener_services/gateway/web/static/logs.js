@@ -6,7 +6,7 @@
  * which also works through a proxy that buffers. Only the server decides when a log is complete.
  */
 
-import { createElement } from "./actions.js";
+import { createElement } from "./elements.js";
 import { sleep } from "./live.js";
 import { LogText } from "./log_text.js";
 import { morph } from "./morph.js";

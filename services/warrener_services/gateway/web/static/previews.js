@@ -1,6 +1,6 @@
 /** `<file-preview src="…">` shows the preview from the page of a run's file. */
 
-import { createElement } from "./actions.js";
+import { createElement } from "./elements.js";
 
 function createProblem(text) {
   return createElement("p", { class: "card-body muted preview-problem" }, `No preview. ${text}`);

@@ -5,10 +5,14 @@
  * HTTPS pages, so the algorithm of FIPS 180-4 is implemented here. The gateway verifies the result.
  */
 
+import { getCsrfToken, noteSessionEnd, SESSION_ENDED } from "./api.js";
+
 const READ_BYTES = 4 * 1024 * 1024;
 const BLOCK_BYTES = 64;
 const RETRY_DELAY_MS = 2000;
 const MAX_TRIES_WITHOUT_PROGRESS = 60;
+const SILENCE_TIMEOUT_MS = 120_000;
+const INTERRUPTED = "The server cannot be reached, so nothing was started. Try again to continue the upload.";
 
 function listPrimes(count) {
   const primes = [];
@@ -63,7 +67,7 @@ function hashBlocks(state, buffer) {
 }
 
 /** Return the SHA-256 digest of a file in hexadecimal. `onProgress` receives the number of bytes read so far. */
-export async function hashFile(file, onProgress) {
+export async function hashFile(file, onProgress, signal) {
   const read = (start, end) =>
     file
       .slice(start, end)
@@ -73,6 +77,7 @@ export async function hashFile(file, onProgress) {
   const restBytes = file.size % BLOCK_BYTES;
   const restStart = file.size - restBytes;
   for (let start = 0; start < restStart; start += READ_BYTES) {
+    signal?.throwIfAborted();
     onProgress(start);
     hashBlocks(state, await read(start, Math.min(start + READ_BYTES, restStart)));
   }
@@ -85,35 +90,51 @@ export async function hashFile(file, onProgress) {
 }
 
 /** Send a file from an offset, or with null, only ask for that. The status is 0 if there was no response. */
-function put(file, start, url, onProgress) {
+function put(file, start, url, onProgress, signal) {
   const hasBody = start !== null && start < file.size;
   const request = new XMLHttpRequest(); // `fetch` does not report the progress of an upload.
   request.open("PUT", url);
   request.responseType = "json";
   request.setRequestHeader("Content-Range", `bytes ${hasBody ? `${start}-${file.size - 1}` : "*"}/${file.size}`);
-  request.setRequestHeader("X-CSRF-Token", document.querySelector('meta[name="csrf-token"]')?.content ?? "");
-  request.upload.onprogress = (event) => onProgress(start + event.loaded);
+  request.setRequestHeader("X-CSRF-Token", getCsrfToken());
+  const abort = () => request.abort();
+  let watchdog = setTimeout(abort, SILENCE_TIMEOUT_MS); // A dead connection may never report an error.
+  request.upload.onprogress = (event) => {
+    clearTimeout(watchdog);
+    if (event.loaded < event.total) watchdog = setTimeout(abort, SILENCE_TIMEOUT_MS); // Verifying may take longer.
+    onProgress(start + event.loaded);
+  };
+  signal?.addEventListener("abort", abort);
   return new Promise((resolve) => {
-    request.onloadend = () => resolve({ status: request.status, body: request.response });
+    request.onloadend = () => {
+      clearTimeout(watchdog);
+      signal?.removeEventListener("abort", abort);
+      resolve({ status: request.status, body: request.response });
+    };
     request.send(hasBody ? file.slice(start) : null);
   });
 }
 
 /** Send what the gateway lacks of a file. `onProgress` receives how many bytes it has. */
-export async function uploadFile(file, digest, url, onProgress) {
+export async function uploadFile(file, digest, url, onProgress, signal) {
   let start = null;
   let receivedBytes = 0;
   let tries = 0;
   while (true) {
-    const { status, body } = await put(file, start, url, onProgress);
+    signal?.throwIfAborted();
+    const { status, body } = await put(file, start, url, onProgress, signal);
+    signal?.throwIfAborted();
     if (status === 200) {
       if (start === 0 && body.rejected[digest]) throw new Error("the file was damaged on its way; try again");
       if (!(digest in body.missing)) return;
       start = body.missing[digest];
       if (start > receivedBytes) tries = 0;
       receivedBytes = start;
+    } else if (status === 401) {
+      noteSessionEnd();
+      throw new Error(SESSION_ENDED);
     } else if (status === 0 || status === 429 || status >= 500) {
-      if (++tries > MAX_TRIES_WITHOUT_PROGRESS) throw new Error("the upload was interrupted; try again to continue it");
+      if (++tries > MAX_TRIES_WITHOUT_PROGRESS) throw Object.assign(new Error(INTERRUPTED), { isInterruption: true });
       await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
       start = null;
     } else {

@@ -1,0 +1,82 @@
+/** Sends requests to the REST API with the session of the page. */
+
+const REQUEST_TIMEOUT_MS = 60_000;
+const MAX_CONCURRENT_REQUESTS = 3; // A browser has six connections to a host, and other tabs need some of them.
+
+export const SESSION_ENDED = "Your session has ended, so nothing was changed.";
+
+/** @typedef {{state: "success" | "pending" | "error", messages: string[], body?: any}} Outcome */
+
+const findCsrfElement = (page) => page.querySelector('meta[name="csrf-token"]');
+let hasSessionEnded = false;
+
+export function getCsrfToken() {
+  return findCsrfElement(document)?.content ?? "";
+}
+
+/** Record that the server has not accepted the session. */
+export function noteSessionEnd() {
+  hasSessionEnded = true;
+}
+
+/** After the session has ended, take the CSRF token of a new one that the same user has started in another tab. */
+export async function renewSession() {
+  if (!hasSessionEnded) return;
+  const html = await fetch(location.href, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) })
+    .then((response) => (response.ok ? response.text() : ""))
+    .catch(() => "");
+  const fresh = findCsrfElement(new DOMParser().parseFromString(html, "text/html"));
+  const own = findCsrfElement(document);
+  if (fresh?.content && fresh.dataset.user === own.dataset.user) {
+    own.content = fresh.content;
+    hasSessionEnded = false;
+  }
+}
+
+/**
+ * @param {import("./form_requests.js").ApiRequest} request
+ * @param {boolean} isRepeatable Whether sending it twice has the effect of sending it once.
+ * @returns {Promise<Outcome>}
+ */
+async function send({ method, url, body }, isRepeatable) {
+  const headers = { Accept: "application/json", "Content-Type": "application/json", "X-CSRF-Token": getCsrfToken() };
+  let response;
+  let text;
+  try {
+    response = await fetch(url, { method, headers, body, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    text = await response.text();
+  } catch {
+    const advice = isRepeatable
+      ? "Check your connection, and try again. That cannot start a second run."
+      : "Check whether the action took effect before you try again.";
+    return { state: "error", messages: [`The server did not respond. ${advice}`] };
+  }
+  const result = await new Response(text).json().catch(() => null);
+  if (response.status === 401) {
+    noteSessionEnd();
+    return { state: "error", messages: [SESSION_ENDED] };
+  }
+  if (!response.ok) {
+    const messages = result?.problems ?? [`The server responded with status ${response.status}.`];
+    return { state: "error", messages, body: result };
+  }
+  if (typeof result?.pending === "string" && result.pending) {
+    return { state: "pending", messages: [result.pending], body: result };
+  }
+  return { state: "success", messages: [], body: result };
+}
+
+/** Send a few requests at a time, and return their outcomes in the order of the requests. */
+export async function sendAll(requests, isRepeatable, onProgress) {
+  const outcomes = [];
+  const queue = requests.entries();
+  let finished = 0;
+  const sendQueued = async () => {
+    for (const [index, request] of queue) {
+      outcomes[index] = await send(request, isRepeatable);
+      onProgress(++finished);
+    }
+  };
+  await Promise.all(Array.from({ length: MAX_CONCURRENT_REQUESTS }, sendQueued));
+  return outcomes;
+}
