@@ -89,7 +89,9 @@ class WorkflowDetailView(ResponseModel):
     )
     can_start: bool = Field(description="Whether there is a definition from which a run can be started.")
     definition: Json = Field(
-        default=None, description="The definition without the paths of webhooks, unless it is very large."
+        default=None,
+        description="The definition without the paths of webhooks. "
+        "One of more than 256 KiB is left out, unless the request has `large_definition`.",
     )
     code: dict[str, Json] = Field(default={}, description="The definition's field `code`, which names its upload.")
     directory: LongString | None = Field(default=None, description="The workflow's directory, if its jobs read that.")

@@ -73,12 +73,9 @@ def send_changes(
     if found is None or found.project is None:
         return
     from warrener.packaging.uploads import list_declared_files
-    from warrener.workflows.planning.definition import WorkflowDefinition
 
     def list_declared() -> list[str]:
-        if found.workflow.definition is None:
-            return []
-        paths = list_declared_files(WorkflowDefinition.parse(found.workflow.definition), [run.params], {})
+        paths = list_declared_files(_load_definition(client, run, found), [run.params], {})
         return [posixpath.normpath(posixpath.join(found.directory, path)) for path in paths]
 
     client._synchronize(  # noqa: SLF001 - this module is part of the client
@@ -112,7 +109,9 @@ def receive_results(
     found = find_in_place_run(client, run, project)
     if found is None:
         return summary
-    requested, directories = _list_requested(client, run, found, definition, notify)
+    requested, directories = _list_requested(
+        client, run, found, definition or _load_definition(client, run, found), notify
+    )
     if not requested:
         return summary
     command = ["warrener", "status", run.id, "--watch"]
@@ -142,25 +141,32 @@ def receive_results(
     return replace(summary, published=[str(project / name) for name in files.received], results_host="")
 
 
+def _load_definition(client: Client, run: RunView, found: InPlaceRun) -> WorkflowDefinition:
+    from warrener.workflows.planning.definition import WorkflowDefinition
+
+    view = found.workflow
+    if view.definition is None:
+        view = client.get_workflow(run.workflow, project=run.project, source_run=run.id, large_definition=True)
+    return WorkflowDefinition.parse(view.definition)
+
+
 def _list_requested(
     client: Client,
     run: RunDetailView,
     found: InPlaceRun,
-    definition: WorkflowDefinition | None,
+    definition: WorkflowDefinition,
     notify: Callable[[str], None],
 ) -> tuple[list[str], list[str]]:
     """Return the requested results, and the directory of `publish` if it is among them, relative to the project."""
     from warrener.client.in_place.definitions import find_relative_directory
+    from warrener.client.workflow_files import has_driver
     from warrener.files.workspace import format_names
-    from warrener.workflows.planning.definition import WorkflowDefinition
 
-    if definition is None and found.workflow.definition is not None:
-        definition = WorkflowDefinition.parse(found.workflow.definition)
-    fields = {} if definition is None else definition.definition
+    fields = definition.definition
     if fields.get("selection", {}).get("touch"):
         return [], []
     files = _RunFiles(client, run.id)
-    names = _list_reported(client, run)
+    names = _list_reported(client, run) if has_driver(fields) else []
     paths = list[str]()
     directories = list[str]()
     if (published := list_published_files(client, run.id)) is not None and not is_url(published.directory):
@@ -171,11 +177,9 @@ def _list_requested(
         if (to := find_relative_directory(published.directory, found.remote_project)) is not None:
             paths += (posixpath.join(to, name) for name in results)
             directories.append(to)
-        if definition is not None and "selection" in fields:  # The user has named these, so they come back as they are.
+        if "selection" in fields:  # The user has named these, so they come back as they are.
             written = [pattern for job in _iter_jobs(definition, run) if job.is_in_project for pattern in job.outputs]
             names += (name for name in results if any(is_selected(name, pattern) for pattern in written))
-    elif definition is None:
-        notify("warning: the workflow is too large to find its results here; to get them, repeat `warrener run`")
     elif not fields.get("publish"):
         private = list[str]()
         for job in _iter_jobs(definition, run):
@@ -193,7 +197,7 @@ def _list_requested(
 
 def _list_reported(client: Client, run: RunDetailView) -> list[str]:
     """Return the paths of a workflow function that has returned `{"results": [PATH, ...]}`, as a Snakefile's does."""
-    if run.state != RunState.SUCCEEDED or not any(task.is_workflow_function for task in run.tasks):
+    if run.state != RunState.SUCCEEDED:
         return []
     from warrener.local.results import load_run_result
 

@@ -165,7 +165,7 @@ def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | 
     """
     if client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by):
         return None
-    view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+    view = client.get_workflow(run.workflow, project=run.project, source_run=run.id, large_definition=True)
     # A workflow that still has its directory has uploaded only the files of its parameters.
     uploaded = None if (view.definition or {}).get("directory") else view.code.get("directory")
     if not (uploaded and Path(uploaded).is_dir()):

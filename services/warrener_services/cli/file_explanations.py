@@ -163,7 +163,7 @@ def _hash_file(path: Path) -> str | None:
 
 def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> None:
     """Add what a dry run of the workflow's current YAML file says about the task, with the parameters of its run."""
-    stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+    stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id, large_definition=True)
     definition = stored.definition or {}
     is_own = client._connection.is_local  # noqa: SLF001
     header = re.compile(rf"""^workflow: *["']?{re.escape(run.workflow)}["']?\s""", re.MULTILINE)

@@ -256,7 +256,9 @@ def read_run_params(
     if not (pairs or files):
         return {}
     current = client.get_status(run, max_tasks=0)
-    workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
+    workflow = client.get_workflow(
+        current.workflow, project=current.project, source_run=current.id, large_definition=True
+    )
     declared = parse_workflow_params(workflow.definition or {}, [])
     return read_params(declared, pairs, files, on_source, earlier=client.get_params(run))
 

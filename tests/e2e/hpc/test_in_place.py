@@ -143,6 +143,15 @@ def test_detached_run_on_slurm_keeps_its_sources_and_delivers_what_it_publishes(
     assert (project.remote_home / "job").read_text().strip().isdigit()
 
 
+def test_detached_run_of_a_large_workflow_delivers_its_results(project: Project) -> None:
+    task = {"outputs": "out.txt", "shell": "echo 1 >out.txt"}
+    padding = {f"step{number}": {"shell": f"true # {'x' * 30_000}"} for number in range(10)}
+    project.write("w.yaml", defaults=IN_PROJECT, tasks={"a": task, **padding})
+    project.run(*RUN, "--detach")
+    assert "Results: out.txt" in project.run("warrener", "status", "last", "--watch")
+    assert project.read_lines("out.txt") == ["1"]
+
+
 def test_touch_adopts_what_lies_on_the_host(project: Project) -> None:
     remote = project.remote_home / "warrener-projects/lab"
     write(project, remote / "middle.txt", "earlier\n")

@@ -364,7 +364,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             current = await self.get_status(run, max_tasks=0)
             path = build_path("workflows", current.workflow)
             query = {"project": current.project, "source_run": current.latest_run or current.id}
-            workflow = await self._get(api.workflows.WorkflowDetailView, path, **query)
+            workflow = await self._get(api.workflows.WorkflowDetailView, path, large_definition=True, **query)
         except (ForbiddenError, NotFoundError):  # The request itself reports that, if it matters.
             return {}
         paths = list_configuration_paths((workflow.definition or {}).get(CONFIGURATION_FIELD, ()))
@@ -601,7 +601,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """Return the definition of a run's workflow, or nothing if it is gone."""
         path = build_path("workflows", run.workflow)
         try:
-            found = await self._get(api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id)
+            found = await self._get(
+                api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id, large_definition=True
+            )
         except NotFoundError:
             return {}
         return found.definition or {}

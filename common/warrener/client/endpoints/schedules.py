@@ -131,16 +131,22 @@ class ScheduleApi(UploadApi):
         )
 
     async def get_workflow(
-        self, workflow: str, *, project: str | None = None, source_run: str | None = None
+        self,
+        workflow: str,
+        *,
+        project: str | None = None,
+        source_run: str | None = None,
+        large_definition: bool = False,
     ) -> api.workflows.WorkflowDetailView:
         """Return a workflow with the definition and the parameters that `start_run` would use.
+
+        A definition of more than 256 KiB is left out, unless `large_definition` is set.
 
         Raises:
             NotFoundError: If the workflow is not deployed and has no runs.
         """
-        return await self._get(
-            api.workflows.WorkflowDetailView, build_path("workflows", workflow), project=project, source_run=source_run
-        )
+        query = {"project": project, "source_run": source_run, "large_definition": large_definition or None}
+        return await self._get(api.workflows.WorkflowDetailView, build_path("workflows", workflow), **query)
 
     async def start_run(
         self,

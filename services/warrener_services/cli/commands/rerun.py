@@ -204,7 +204,9 @@ def _check_embedded_files(client: Client, run: str, *, is_skipped: bool) -> None
     if is_skipped:
         return
     current = client.get_status(run, max_tasks=0)
-    workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
+    workflow = client.get_workflow(
+        current.workflow, project=current.project, source_run=current.id, large_definition=True
+    )
     if current.logical_time and workflow.deployment:
         return  # A deployment is meant to keep its files.
     if not client.is_embedded:
@@ -228,10 +230,8 @@ def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     from warrener.workflows.planning.definition import WorkflowDefinition
 
     directory = own.code["directory"]
-    needed = []
-    if own.definition is not None:  # Of a very large workflow, only the files that were uploaded are compared.
-        definition = WorkflowDefinition.parse(update_fields(own.definition, {"directory": directory}))
-        needed = list_needed_sources(definition, [merge_params(current.params, params)])
+    definition = WorkflowDefinition.parse(update_fields(own.definition, {"directory": directory}))
+    needed = list_needed_sources(definition, [merge_params(current.params, params)])
     try:
         uploaded = client.get_upload(own.code["digest"], project=current.project)
     except NotFoundError:

@@ -50,9 +50,13 @@ async def get_workflow(
             "The default is the deployed definition, or else that of the latest run."
         ),
     ] = None,
+    *,
+    large_definition: Annotated[
+        bool, Query(description="Whether to set `definition` even if it has more than 256 KiB.")
+    ] = False,
 ) -> WorkflowDetailView:
     """Return a workflow with its deployment, and with the definition and the parameters that a new run would have."""
-    return await catalog.describe_workflow(gateway, project, name, source_run)
+    return await catalog.describe_workflow(gateway, project, name, source_run, large_definition=large_definition)
 
 
 @router.post("/{name}/runs", status_code=202, summary="Start a run of a known workflow")

@@ -133,9 +133,9 @@ def _add_active_runs(explainer: WaitExplainer, views: Sequence[WorkflowView]) ->
 
 
 async def describe_workflow(
-    gateway: GatewayContext, project: str, name: str, source_run: str | None
+    gateway: GatewayContext, project: str, name: str, source_run: str | None, *, large_definition: bool = False
 ) -> WorkflowDetailView:
-    """Describe a workflow, with the definition that `start_run` would use.
+    """Describe a workflow, with the definition that `start_run` would use. A large one needs `large_definition`.
 
     Raises:
         NotFoundError: If the workflow or the source run does not exist.
@@ -143,6 +143,9 @@ async def describe_workflow(
     """
     source = await gateway.read(lambda tx: _find_source(tx, project, name, source_run))
     summary = None if source.digest is None else await _get_summary(gateway, source.digest)
+    definition = summary and summary.redacted
+    if large_definition and definition is None and source.digest is not None:
+        definition = await _load_redacted_definition(gateway, source.digest)
     now = gateway.clock.now()
     deployment = None if source.schedule is None else await _describe_deployment(gateway, source.schedule, now)
     return WorkflowDetailView(
@@ -151,7 +154,7 @@ async def describe_workflow(
         deployment=deployment,
         source_run=source.run and source.run.id,
         can_start=summary is not None,
-        definition=summary and summary.redacted,
+        definition=definition,
         code=summary.code if summary else {},
         directory=summary.directory if summary else None,
         locked_versions=summary.locked_versions if summary else {},
@@ -234,6 +237,12 @@ async def _get_summary(gateway: GatewayContext, digest: str) -> _DefinitionSumma
         text = await gateway.read(lambda tx: tx.runs.require_definition(digest))
         summary = _summaries[digest] = await asyncio.to_thread(_summarize_definition, text)
     return summary
+
+
+async def _load_redacted_definition(gateway: GatewayContext, digest: str) -> Json:
+    """Return a definition of any size. It is not cached, because only a few commands need a large one."""
+    text = await gateway.read(lambda tx: tx.runs.require_definition(digest))
+    return await asyncio.to_thread(lambda: hide_webhook_paths(parse_json_object(text)))
 
 
 def _summarize_definition(text: str) -> _DefinitionSummary:

@@ -56,6 +56,15 @@ def test_run_is_started_from_the_texts_of_an_earlier_run(harness: EventsHarness)
     assert (run.params, run.owner, run.state, run.id != source) == (values, "ada", "running", True)
 
 
+def test_large_definition_is_returned_on_request_without_its_webhook_paths(harness: EventsHarness) -> None:
+    top = {"params": {"text": "x" * 300_000}, "notify": {"to": ["https://example.org/secret-path"], "on": ["failed"]}}
+    harness.start_run({"a": call()}, top=top, params={"text": "short"})
+    assert harness.client.get_workflow("w").definition is None
+    view = harness.client.get_workflow("w", large_definition=True)
+    assert [*view.definition["tasks"]] == ["a"]
+    assert "secret-path" not in view.model_dump_json()
+
+
 @pytest.mark.parametrize("text", ["0", "many", "[", None])
 def test_invalid_text_is_reported_with_its_parameter(harness: EventsHarness, text: str | None) -> None:
     harness.deploy_workflow("w", params=PARAMS)
