@@ -15,6 +15,7 @@ import pytest
 
 from warrener.client.in_place.channel import serve_files
 from warrener.client.in_place.synchronization import Synchronization, open_synchronization
+from warrener.client.in_place.tree import ProjectTree, WriteRequest
 from warrener.client.remote.locations import ServerLocation
 from warrener.core.errors import ChoiceRequiredError, ConflictError, InvalidRequestError
 
@@ -169,6 +170,27 @@ def test_edit_on_the_host_after_the_comparison_is_kept_and_finished_transfers_co
     sides.send("remote-files")
     assert read(sides.there) == read(sides.here) == {"a": "1", "b": "theirs", "c": "2"}
     assert read_backups(sides.here) == {"b": "2"}
+
+
+def test_next_transfer_removes_the_partial_file_of_a_killed_one(sides: Directories) -> None:
+    partial = ".0123456789abcdef.warrener-new"
+    write(sides.here, {"data/in": "1", f"results/{partial}": "half"})
+    write(sides.there, {"results/out": "2", f"data/{partial}": "half"})
+    sides.send()
+    sides.receive("results")
+    assert [path.name for path in (sides.there / "data").iterdir()] == ["in"]
+    assert [path.name for path in (sides.here / "results").iterdir()] == ["out"]
+
+
+def test_partial_file_of_a_transfer_in_progress_stays(sides: Directories) -> None:
+    def iter_parts() -> Iterator[bytes]:
+        yield b"1"
+        sides.send()
+        yield b"2"
+
+    write(sides.here, {"other": ""})
+    ProjectTree(sides.there, is_confined=False).write(WriteRequest("slow", "", False, 0o644, 0), iter_parts())
+    assert (sides.there / "slow").read_text() == "12"
 
 
 def test_file_that_has_vanished_from_a_requested_directory_goes_to_the_backups(sides: Directories) -> None:

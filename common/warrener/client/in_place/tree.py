@@ -19,6 +19,7 @@ from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.files.delivery import create_private_subdirectory, new_backup_name
 from warrener.files.digests import get_stamp, read_chunks
 from warrener.files.manifest import is_inner_path, iter_parents
+from warrener.fs.locks import lock_if_supported, try_lock
 from warrener.fs.permissions import restrict_mode
 from warrener.fs.safe_io import open_directory, open_regular_fd, write_atomically
 from warrener.packaging.uploads import get_digest_cache
@@ -29,6 +30,7 @@ OWN_NAMES = (".git", ".hg", STATE_DIR_NAME, ".snakemake", ".pixi", "warrener.tom
 ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
 """A directory with one of these is a virtual environment, which is never transferred either."""
 _IDENTITY_FILE = "in-place.id"
+_TEMPORARY_PATTERN = f".{'[0-9a-f]' * 16}{TEMPORARY_SUFFIX}"
 
 
 class FileState(NamedTuple):
@@ -73,6 +75,7 @@ class ProjectTree:
         self._is_confined = is_confined
         self._digests = get_digest_cache()
         self._backups = self.root / STATE_DIR_NAME / new_backup_name()
+        self._cleaned_directories = set[Path]()
 
     def get_identity(self) -> str:
         """Return a text that is different once the directory has been deleted and created again."""
@@ -145,10 +148,14 @@ class ProjectTree:
         """Put a file in its place once it is complete, and return its version."""
         path = self.check_path(request.path)
         path.parent.mkdir(parents=True, exist_ok=True)
+        if path.parent not in self._cleaned_directories:
+            self._cleaned_directories.add(path.parent)
+            _remove_partial_files(path.parent)
         new = path.with_name(f".{secrets.token_hex(8)}{TEMPORARY_SUFFIX}")
         digest = hashlib.sha256()
         try:
             with open(new, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+                lock_if_supported(file.fileno())
                 for part in parts:
                     digest.update(part)
                     file.write(part)
@@ -198,6 +205,18 @@ class ProjectTree:
             stats = os.fstat(descriptor)
             version = _format_version(self._digests.get_digest(descriptor), stats.st_mode)
         return FileState(version, stats.st_size, stats.st_mtime_ns, stats.st_mode & 0o777)
+
+
+def _remove_partial_files(directory: Path) -> None:
+    """Delete what killed transfers have left. A transfer that is still going on holds a lock on its file."""
+    for path in directory.glob(_TEMPORARY_PATTERN):
+        with suppress(OSError):
+            descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK)  # NFS locks only a writable file.
+            try:
+                if try_lock(descriptor):
+                    path.unlink()
+            finally:
+                os.close(descriptor)
 
 
 def _is_environment(directory: Path) -> bool:
