@@ -68,6 +68,28 @@ async def test_buttons_of_every_dialog_can_be_reached(sample_page: Page, sample_
     assert {"Approve", "Save", "Close"} <= seen
 
 
+async def test_actions_in_tables_fit_a_phone(sample_page: Page, sample_server: SampleServer) -> None:
+    await sample_page.set_viewport_size(WINDOWS[1])
+    checked = set()
+    for path in ("alerts", *(f"runs/{run}?view=files" for run in sample_server.runs.values())):
+        await sample_page.goto(path)
+        for action in (await sample_page.locator("td > :is([data-dialog], .icon-button)").all())[:1]:
+            box = await action.bounding_box()
+            assert box["x"] + box["width"] <= WINDOWS[1]["width"] - 12, path
+            checked.add(path.partition("/")[0])
+    assert checked == {"alerts", "runs"}
+
+
+async def test_empty_selection_is_named_plainly(sample_page: Page) -> None:
+    await sample_page.goto("runs/rerun")
+    for box in await sample_page.locator("[name='runs[]']").all():
+        await box.uncheck()
+
+    await sample_page.locator(".form-footer button").evaluate("button => button.form.requestSubmit()")
+
+    await expect(sample_page.get_by_role("alert")).to_have_text("Select at least one item.")
+
+
 async def test_all_errors_appear_beside_their_fields(
     page: Page, ui_server: UiServer, problems: BrowserProblems
 ) -> None:

@@ -436,7 +436,8 @@ async def test_lowering_any_role_changes_a_status(site: TwoProjects) -> None:
             patch.setitem(ROUTE_PERMISSIONS, route, wider)
             if scope is RoleScope.PROJECT:
                 request = request._replace(path=f"{request.path}{'&' if '?' in request.path else '?'}project={PROJECT}")
-            if (await send(site, request, site.tokens[caller]))[0] in (403, 404, case.statuses[caller]):
+            refusals = {403, 404, case.statuses[caller]} - {case.statuses["admin"]}
+            if (await send(site, request, site.tokens[caller]))[0] in refusals:
                 unnoticed.append(route)
     await site.call("admin", "PUT /policy", POLICY)  # One of the requests has deleted it.
     assert not unnoticed

@@ -139,6 +139,7 @@ async def test_token_ends_together_with_its_sessions_and_login_codes(gateway: Ga
 async def test_user_has_the_highest_of_own_and_group_roles(gateway: Gateway) -> None:
     token = await create_user(gateway.store, "ada", {"red": "submitter"}, oidc_groups='["/lab/staff"]')
     await gateway.call(TOKEN, "PUT /projects/default/members/group/ada", role="maintainer")
+    await gateway.call(TOKEN, "PUT /projects/red/members/group/owners", role="maintainer")
     for granted, held in (("maintainer", "maintainer"), ("viewer", "submitter")):
         await gateway.call(TOKEN, "PUT /projects/red/members/group/%2Flab%2Fstaff", role=granted)
         gateway.now += REVOCATION_DELAY

@@ -29,7 +29,7 @@ async def create_code(client: AsyncClient) -> str:
 
 async def read_csrf_token(browser: httpx.AsyncClient) -> str:
     """Return the CSRF token in a page."""
-    found = re.search(r'<meta name="csrf-token" content="(\w*)">', (await browser.get("/login")).text)
+    found = re.search(r'<meta name="csrf-token" content="(\w*)"', (await browser.get("/login")).text)
     assert found
     return found[1]
 

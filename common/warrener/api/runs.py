@@ -156,7 +156,8 @@ class ApprovalRequest(RunCommandRequest):
 class AuditEntryView(ResponseModel):
     """The record of a command on a run.
 
-    `actor` is the authenticated user or, for the built-in administrator, a text like `token (claims to be 'ada')`.
+    `actor` is the authenticated user, a text like `the built-in administrator (claims to be 'ada')`, or null if
+    Warrener itself has given the command.
     """
 
     run: LongString

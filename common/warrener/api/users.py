@@ -188,6 +188,7 @@ class SetMemberRequest(RequestModel):
     """A request to give a user or a group a role in a project."""
 
     role: MemberRole
+    only_new: bool = Field(default=False, description="Whether to refuse if it is a member with another role.")
 
 
 class ProjectMemberView(ResponseModel):

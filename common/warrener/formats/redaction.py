@@ -111,13 +111,19 @@ def is_secret_reference(text: str) -> bool:
     )
 
 
+_SECRET_WORD = r"secret(?!e[sd]?(?![a-z])|ion|or[sy]?(?![a-z])|ome|ase|ing|agog|ar[iy])"  # noqa: S105
+"""Matches `secret`, except in words such as `secreted` and `secretome`."""
+_NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,20})?(?:e[-+]?[0-9]{1,3})?"
+
 # These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
 # begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
 # the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
 _SECRET_PATTERN = re.compile(
     _URL_PASSWORD_REGEX
-    + r"""
-    | (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
+    + rf"""
+    | (?!tokens["']?\s{{0,3}}[=:]\s{{0,3}}{_NUMBER}(?![\w.-]))  # This is a count.
+      (?P<name>(?:password|passwd|{_SECRET_WORD}|token|"""
+    + r"""(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
       (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
     | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
     | \b(?:AKIA[0-9A-Z]{16}|gh[pousr]_[A-Za-z0-9]{20,255}|glpat-[\w-]{20,100}|xox[abprs]-[\w-]{10,200})
@@ -139,7 +145,8 @@ _URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
 It also matches a URL without a query, because a failed match would scan the same text again from each `://` in it.
 """
 _SECRET_PARAM_PATTERN = re.compile(
-    r"passw(?:or)?d|passphrase|secret|token|credential|webhook|(?:api|access|auth|private)[_-]?key", re.IGNORECASE
+    rf"passw(?:or)?d|passphrase|{_SECRET_WORD}|token|credential|webhook|(?:api|access|auth|private)[_-]?key",
+    re.IGNORECASE,
 )
 _URL_TERMINATORS = "])}>'`,.;\\…"
 """The characters at the end of a query that probably belong to the surrounding text, as in the name `get[URL]`."""
@@ -186,6 +193,6 @@ def redact_param(name: str, text: str) -> str:
     """Redact the text of a parameter's value, or all of it if its name suggests a secret. A reference is not secret."""
     if is_secret_reference(text):
         return text
-    if re.fullmatch(r"[0-9]{1,9}(?:\.[0-9]+)?", text):  # It is a count or a rate, as for `max_tokens`.
+    if re.fullmatch(_NUMBER, text):  # It is a count or a rate, as for `max_tokens`.
         name = re.sub(r"(?i)tokens|token_?count|per_?token", "", name)
     return REDACTED if _SECRET_PARAM_PATTERN.search(name) else redact_for_sharing(text)

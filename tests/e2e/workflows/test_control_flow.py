@@ -91,7 +91,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more", "--watch")
     assert (directory / "ran").read_text() == "1\n1\n"
     displayed = terminal.check_output("status", "last")
-    assert "pause by token (" in displayed
+    assert "pause by the built-in administrator (" in displayed
     assert "once more" in displayed
 
 

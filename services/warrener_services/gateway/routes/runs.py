@@ -321,16 +321,14 @@ async def cancel(
     `POST /runs/results`.
     """
     now = gateway.clock.now()
-    caller = current_access.get().caller
+    actor = format_actor("")
 
     def write(tx: Transaction) -> RunRow:
         row = find_latest_run(tx, run)
         if problem := _check_cancel(row):
             raise ConflictError(problem)
         detail = get_operator_cancel_detail(row, keep_finally=keep_finally)
-        command = NewRunCommand(
-            row.id, "cancel", now, reason or None, detail, None if caller.is_built_in else caller.user
-        )
+        command = NewRunCommand(row.id, "cancel", now, reason or None, detail, actor)
         tx.write(ChangeSet(commands=RunCommandChanges(new=[command])))
         return row
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Annotated
 
 from fastapi import Path
@@ -66,7 +68,8 @@ async def leave_project(name: ProjectText, caller: CallerDep, gateway: GatewayDe
 
     def write(tx: Transaction) -> UserView:
         user = get_user(tx, caller.user)
-        was_member = tx.projects.delete_member(name, MemberKind.USER, user.name)
+        with _keep_a_maintainer(tx, name):
+            was_member = tx.projects.delete_member(name, MemberKind.USER, user.name)
         if name in tx.projects.get_roles(user, gateway.clock.now()):
             raise ConflictError(
                 f"one of your groups is a member of {name}, so you cannot leave it; "
@@ -114,13 +117,17 @@ async def set_project_member(
 
     def write(tx: Transaction) -> None:
         confirm_caller(tx, caller, gateway.clock.now())
-        if sum((other.kind, other.name) != (kind, name) for other in _list_members(tx, project)) >= MAX_MEMBERS:
+        roles = {(other.kind, other.name): other.role for other in _list_members(tx, project)}
+        if (held := roles.pop((kind, name), request.role)) != request.role and request.only_new:
+            raise ConflictError(f"name: {name} is already a member, as a {held}; change that role instead")
+        if len(roles) >= MAX_MEMBERS:
             raise ConflictError(f"{project} has too many members (limit: {MAX_MEMBERS:,}); use groups instead")
         if kind is MemberKind.USER:
             user = get_user(tx, name)  # Otherwise, whoever first logs in with this name would get the role.
             if caller.is_admin and user.default_project is None and not user.is_admin:
                 tx.users.update(name, default_project=project)
-        tx.projects.set_member(row)
+        with _keep_a_maintainer(tx, project):
+            tx.projects.set_member(row)
 
     await gateway.write(write)
     return ProjectMemberView.from_row(row)
@@ -136,11 +143,27 @@ async def remove_project_member(
         confirm_caller(tx, caller, gateway.clock.now())
         for row in _list_members(tx, project):
             if (row.kind, row.name) == (kind, name):
-                tx.projects.delete_member(project, kind, name)
+                with _keep_a_maintainer(tx, project):
+                    tx.projects.delete_member(project, kind, name)
                 return ProjectMemberView.from_row(row)
         raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener admin projects members {project}`")
 
     return await gateway.write(write)
+
+
+@contextmanager
+def _keep_a_maintainer(tx: Transaction, project: str) -> Iterator[None]:
+    """Raise `ConflictError`, which undoes the transaction, if a change leaves a project without its last maintainer."""
+    tx.projects.lock_members()
+    before = _list_maintainers(tx, project)
+    yield
+    if before and not _list_maintainers(tx, project):
+        raise ConflictError(f"{before[0]} is the last maintainer of {project}; make somebody else a maintainer first")
+
+
+def _list_maintainers(tx: Transaction, project: str) -> list[str]:
+    maintainers = (row for row in tx.projects.list_members(project) if row.role == Role.MAINTAINER)
+    return [row.name for row in maintainers if row.kind == MemberKind.GROUP or not get_user(tx, row.name).is_disabled]
 
 
 def _list_members(tx: Transaction, project: str) -> list[ProjectMemberRow]:

@@ -87,7 +87,7 @@ def format_actor(name: str) -> str:
     caller = current_access.get().caller
     if not caller.is_built_in:
         return caller.user
-    return f"token (claims to be {name!r})" if name else "token"
+    return f"the built-in administrator (claims to be {name!r})" if name else "the built-in administrator"
 
 
 def check_run_state(run: RunRow, action: CommandAction) -> str:

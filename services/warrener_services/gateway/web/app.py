@@ -8,10 +8,11 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Depends, FastAPI, Request, Response
 from fastapi.exceptions import RequestValidationError
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, RedirectResponse
 from starlette.exceptions import HTTPException
 
-from warrener.core.errors import WarrenerError
+from warrener.core.errors import NotFoundError, WarrenerError
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.request_errors import (
     INTERNAL_ERROR,
     NO_SUCH_ENDPOINT,
@@ -34,7 +35,7 @@ from warrener_services.gateway.web.pages import (
     workers,
     workflows,
 )
-from warrener_services.gateway.web.rendering import render_error
+from warrener_services.gateway.web.rendering import choose_project, render_error
 
 _PAGE_ROUTERS: Sequence[APIRouter] = (
     overview.router,
@@ -70,6 +71,13 @@ def get_web_app() -> FastAPI:
 
 
 async def _handle_error(request: Request, error: Exception) -> Response:
+    access = current_access.get()
+    lacks_project = (
+        access.is_for_one_project and not access.selected_project and not access.caller.get_role(access.project)
+    )
+    if isinstance(error, NotFoundError) and lacks_project and access.caller.roles:
+        query = request.url.include_query_params(project=choose_project(access.caller)).query
+        return RedirectResponse(f"?{query}")
     described = describe_error(error, request.url.path)
     response = render_error(request, described.status, described.problems)
     response.headers.update(described.headers)

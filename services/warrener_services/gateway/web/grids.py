@@ -10,9 +10,10 @@ from itertools import chain, compress
 from typing import NamedTuple
 
 from warrener.api.runs import RunView
-from warrener.model.task_kinds import get_map_name
+from warrener.model.task_kinds import get_function_name, get_map_name
 from warrener.model.task_states import TaskState
 from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.run_graphs import ItemColumns
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_listed_run_views, find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
@@ -32,15 +33,20 @@ class _Item(NamedTuple):
     n: int
     name: str
     state: TaskState
+    is_reused: bool
 
 
 @dataclass
 class Cell:
-    """The tasks of one row in one column. `task` is the one to open, or else `prefix` starts the names of all."""
+    """The tasks of one row in one column. `task` is the one to open, or else `prefix` starts the names of all.
+
+    `reused` counts those that have succeeded without running, because a result of the cache or an earlier run held.
+    """
 
     counts: Counter[str] = field(default_factory=Counter)
     task: str | None = None
     prefix: str = ""
+    reused: int = 0
 
     @property
     def state(self) -> str:
@@ -68,19 +74,26 @@ class Grid:
         self.rows = rows
         self.columns = [name for name in names if name in kept]
         self.omitted = len(names) - len(kept)
+        self.has_reused = any(cell.reused for row in rows for cell in row.cells.values())
 
 
-async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, offset: int) -> tuple[Grid, int]:
+async def load_sample_grid(
+    gateway: GatewayContext, run: RunView, search: str, offset: int, *, has_function: bool
+) -> tuple[Grid, int]:
     """Return a page of the samples whose names contain `search`, failed ones first, and the number of all of them."""
     stored = await gateway.read(lambda tx: find_run(tx, run.id))
-    blocks = await gateway.graphs.list_items(stored)
+    blocks = await asyncio.to_thread(
+        _drop_single_tasks, await gateway.graphs.list_items(stored), has_loops=has_function
+    )
     samples = await asyncio.to_thread(_sort_samples, blocks, search)
     rows = {sample: Row(run, sample) for sample in samples[offset : offset + SAMPLES_PER_PAGE]}
     cells = await asyncio.to_thread(_group_items, blocks, rows)
     first_failures: dict[str, int] = {}
     for (sample, step), items in cells.items():
         cell = rows[sample].cells[step] = Cell(Counter(item.state for item in items))
-        cell.prefix = items[0].name[: items[0].name.index("[") + len(sample) + 2]  # Such as `align[A,`.
+        cell.reused = sum(item.is_reused for item in items)
+        name = items[0].name
+        cell.prefix = name[: name.index("[") + len(sample) + 2] if "[" in name else step  # Such as `align[A,`.
         if failed := next((item for item in items if item.state in FAILED_STATES), None):
             cell.task = failed.name
             first_failures.setdefault(sample, failed.n)
@@ -92,14 +105,36 @@ async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, o
     return Grid([*rows.values()], [step for _, step in cells]), len(samples)
 
 
+def _drop_single_tasks(blocks: Sequence[BlockItems], *, has_loops: bool) -> list[BlockItems]:
+    """Keep the items of maps and, if a workflow function may have loops, the calls of what it has called repeatedly."""
+    singles = (name for block in blocks for name in block.columns.names if "[" not in name) if has_loops else ()
+    repeated = {function for function, count in Counter(map(get_function_name, singles)).items() if count > 1}
+    kept = []
+    for block in blocks:
+        wanted = ["[" in name or get_function_name(name) in repeated for name in block.columns.names]
+        if not all(wanted):
+            columns = ItemColumns._make([*compress(column, wanted)] for column in block.columns)
+            kept.append(BlockItems(columns, [*compress(block.samples, wanted)]))
+        else:
+            kept.append(block)
+    return kept
+
+
 def _sort_samples(blocks: Sequence[BlockItems], search: str) -> list[str]:
-    """Return the samples that contain `search`: failed ones, those that a failure has blocked, and then the others."""
-    samples = dict.fromkeys(chain.from_iterable(block.samples for block in blocks), 2)
+    """Return the samples that contain `search`: failed ones, blocked ones, those that have run, and the others."""
+    samples = dict.fromkeys(chain.from_iterable(block.samples for block in blocks), 3)
+    if any(map(_has_reused, blocks)):  # Otherwise, rows would move whenever a task starts.
+        for block in blocks:
+            samples |= dict.fromkeys(compress(block.samples, block.columns.attempts), 2)
     for rank, states in ((1, {TaskState.UPSTREAM_FAILED}), (0, {*FAILED_STATES})):
         for block in blocks:
             samples |= dict.fromkeys(compress(block.samples, map(states.__contains__, block.columns.states)), rank)
     search = search.casefold()
     return sorted((sample for sample in samples if search in sample.casefold()), key=samples.__getitem__)
+
+
+def _has_reused(block: BlockItems) -> bool:
+    return (TaskState.SUCCEEDED, 0) in zip(block.columns.states, block.columns.attempts, strict=True)
 
 
 def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict[tuple[str, str], list[_Item]]:
@@ -109,8 +144,9 @@ def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict
         for block in blocks
     )
     cells = defaultdict[tuple[str, str], list[_Item]](list)
-    for _, n, name, state, sample in sorted(found):
-        cells[sample, get_map_name(name)].append(_Item(n, name, TaskState(state)))
+    for _, n, name, state, attempt, sample in sorted(found):
+        step = get_map_name(name) if "[" in name else get_function_name(name)
+        cells[sample, step].append(_Item(n, name, TaskState(state), state == TaskState.SUCCEEDED and not attempt))
     return cells
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -70,11 +71,19 @@ Level = Literal["", "warning", "error"]
 _CHUNKS_PER_PAGE = 200
 _LINES_PER_PAGE = 200
 _PATTERNS: dict[Level, re.Pattern[str]] = {
-    "error": re.compile(r"\b(ERROR|CRITICAL|FATAL)\b|(?i:error|exception|fatal):|^Traceback "),
-    "warning": re.compile(r"\bWARN(ING)?\b|(?i:warning):"),
+    "error": re.compile(
+        r"\b(ERROR|CRITICAL|FATAL)\b|(?i:error|exception|fatal):|^Traceback |^Exception in thread"
+        r"|^Error\b|^Execution halted"  # R
+        r"|\[E::|^(samtools|bcftools)\b[^:]{0,30}: .{0,200}(?i:fail|could not|cannot)|^\[\w+\] (?i:fail)"  # HTSlib
+        r"|command not found|No such file or directory|Permission denied|Segmentation fault|\bKilled\b"  # A shell
+    ),
+    "warning": re.compile(r"\bWARN(ING)?\b|(?i:warning):|^Warning\b|\[W::"),
 }
-_ERROR_WORDS = ("error", "critical", "fatal", "exception", "traceback")
-_WORDS = {"": (), "error": _ERROR_WORDS, "warning": (*_ERROR_WORDS, "warn")}
+_ERROR_WORDS = (
+    "error", "critical", "fatal", "exception", "traceback", "halted", "[e::", "fail", "could not", "cannot",
+    "not found", "no such file", "denied", "segmentation", "killed",
+)  # fmt: skip
+_WORDS = {"": (), "error": _ERROR_WORDS, "warning": (*_ERROR_WORDS, "warn", "[w::")}
 """The words by which the database finds the chunks that may have lines of at least a level."""
 
 
@@ -88,31 +97,57 @@ class LogLine(NamedTuple):
 
 
 class RunLog(NamedTuple):
-    """A page of lines, the names of their tasks by number, and the position of the next page."""
+    """A page of lines, the names of their tasks by number, and the positions at which it borders on others."""
 
     lines: Sequence[LogLine]
     names: Mapping[int, str]
     next: tuple[int, int] | None
+    previous: tuple[int, int] | None
 
 
-async def load_run_log(gateway: GatewayContext, run: RunId, level: Level, start: tuple[int, int]) -> RunLog:
-    """Return the lines of at least a level, from a position on."""
+async def load_run_log(
+    gateway: GatewayContext, run: RunId, level: Level, position: tuple[int, int], *, is_end: bool
+) -> RunLog:
+    """Return the lines of at least a level from a position on. With `is_end`, return those before it, or the last."""
+    load = _load_lines_before if is_end else _load_lines_from
+    lines, previous, following = await load(gateway, run, level, position)
+    labels = await gateway.read(lambda tx: tx.graphs.list_task_labels(run, {line.chunk.n for line in lines}))
+    return RunLog(lines, {n: label[0] for n, label in labels.items()}, following, previous)
+
+
+_Page = tuple[list[LogLine], tuple[int, int] | None, tuple[int, int] | None]
+"""Some lines, with `RunLog.previous` and `RunLog.next`."""
+
+
+async def _load_lines_from(gateway: GatewayContext, run: RunId, level: Level, start: tuple[int, int]) -> _Page:
     chunks = await gateway.read(lambda tx: tx.diagnostics.list_run_log(run, _WORDS[level], start[0], _CHUNKS_PER_PAGE))
-    found = (line for line in _iter_lines(chunks, start[0]) if not level or line.level in (level, "error"))
-    lines = await asyncio.to_thread(
-        lambda: [*islice((one for one in found if one.position >= start), _LINES_PER_PAGE + 1)]
-    )
+    found = (line for line in _iter_lines(chunks, start[0], level) if line.position >= start)
+    lines = await asyncio.to_thread(lambda: [*islice(found, _LINES_PER_PAGE + 1)])
     following = (start[0] + len(chunks), 0) if len(chunks) == _CHUNKS_PER_PAGE else None
     following = lines.pop().position if len(lines) > _LINES_PER_PAGE else following
-    labels = await gateway.read(lambda tx: tx.graphs.list_task_labels(run, {line.chunk.n for line in lines}))
-    return RunLog(lines, {n: label[0] for n, label in labels.items()}, following)
+    return lines, start if any(start) else None, following
 
 
-def _iter_lines(chunks: Sequence[LogChunkRow], first: int) -> Iterator[LogLine]:
+async def _load_lines_before(gateway: GatewayContext, run: RunId, level: Level, position: tuple[int, int]) -> _Page:
+    words = _WORDS[level]
+    end = position if any(position) else (await gateway.read(lambda tx: tx.diagnostics.count_run_log(run, words)), 0)
+    first = max(0, end[0] + 1 - _CHUNKS_PER_PAGE)
+    chunks = await gateway.read(lambda tx: tx.diagnostics.list_run_log(run, words, first, end[0] + 1 - first))
+    found = (line for line in _iter_lines(chunks, first, level) if line.position < end)
+    lines = await asyncio.to_thread(lambda: [*deque(found, _LINES_PER_PAGE + 1)])
+    previous = (first, 0) if first else None
+    if len(lines) > _LINES_PER_PAGE:
+        del lines[0]
+        previous = lines[0].position
+    return lines, previous, position if any(position) else None
+
+
+def _iter_lines(chunks: Sequence[LogChunkRow], first: int, least: Level) -> Iterator[LogLine]:
     for index, chunk in enumerate(chunks, first):
         level: Level = ""
         for number, line in enumerate(chunk.text.split("\n")):
             if text := strip_control_characters(line.rstrip().rpartition("\r")[2]):
                 inherited = level if text[0].isspace() else ""  # This covers the frames of a traceback.
                 level = next((name for name, pattern in _PATTERNS.items() if pattern.search(text)), inherited)
-                yield LogLine((index, number), chunk, level, text)
+                if not least or level in (least, "error"):
+                    yield LogLine((index, number), chunk, level, text)

@@ -35,7 +35,7 @@ ROWS_PER_PAGE = 50
 OTHER_TASKS = "-"
 """Takes the place of a map's name. No task can be called that."""
 _MAX_STEPS = 1_000
-_MAX_COLUMNS = 8
+_MAX_COLUMNS = {"argument": 8, "result": 24}
 """The maximum number of arguments, and of parts of the result."""
 _BATCH_SIZE = 500
 _MAX_RUN_TASKS = 30
@@ -47,13 +47,17 @@ COMPARED_RUNS = 100
 
 
 class ResultTable(NamedTuple):
-    """A page of the table for `selected`, which is one of the `maps` or `OTHER_TASKS`. It has `total` rows in all."""
+    """A page of the table for `selected`, which is one of the `maps` or `OTHER_TASKS`. It has `total` rows in all.
+
+    `omitted` counts the columns for which it has no room.
+    """
 
     maps: Sequence[str]
     selected: str
     columns: Sequence[str]
     rows: Sequence[tuple[TaskValues, Mapping[str, Json]]]
     total: int
+    omitted: int
 
 
 class ComparedRun(NamedTuple):
@@ -70,6 +74,7 @@ class RunTable(NamedTuple):
     columns: Sequence[str]
     rows: Sequence[ComparedRun]
     older: str | None
+    omitted: int
 
 
 _compared_runs = LRUCache[tuple[str, datetime | None], ComparedRun](10 * COMPARED_RUNS)
@@ -82,7 +87,7 @@ async def load_run_table(gateway: GatewayContext, page: RunPage, sort: str) -> R
         with suppress(NotFoundError):  # A run can be deleted at any moment.
             rows.append(await _load_compared_run(gateway, run))
     cells = [row.cells for row in rows]
-    columns = [*_choose_columns(cells)]
+    columns, omitted = _choose_columns(cells)
     if len(rows) > 1:  # What tells no runs apart would only push their results out of the window.
         candidates = (_OWNER_COLUMN, *columns)
         columns = [name for name in candidates if name.startswith("result") or not _is_constant(name, cells)]
@@ -90,7 +95,7 @@ async def load_run_table(gateway: GatewayContext, page: RunPage, sort: str) -> R
     keys = {row.run.id: key for row in rows if (key := _get_sort_key(row.cells.get(column)))}
     with_value = [row for row in rows if row.run.id in keys]
     with_value.sort(key=lambda row: keys[row.run.id], reverse=sort != column)
-    return RunTable(columns, [*with_value, *(row for row in rows if row.run.id not in keys)], page.next)
+    return RunTable(columns, [*with_value, *(row for row in rows if row.run.id not in keys)], page.next, omitted)
 
 
 async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedRun:
@@ -154,7 +159,8 @@ async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort
     shown = numbers[offset : offset + ROWS_PER_PAGE]
     page = await read(shown, with_spec=selected in maps)
     rows = [page[n] for n in shown if n in page]
-    return ResultTable([*maps], selected, [*_choose_columns([cells for _, cells in rows])], rows, len(numbers))
+    columns, omitted = _choose_columns([cells for _, cells in rows])
+    return ResultTable([*maps], selected, columns, rows, len(numbers), omitted)
 
 
 def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
@@ -196,13 +202,18 @@ def _get_sort_key(value: Json) -> tuple[bool, float | str] | None:
         return False, str(value)[:100]
 
 
-def _choose_columns(rows: Sequence[Mapping[str, Json]]) -> Iterator[str]:
-    """Yield the arguments and then the results. Those that are the same in all rows come last, or not at all."""
-    for prefix in ("argument", "result"):
+def _choose_columns(rows: Sequence[Mapping[str, Json]]) -> tuple[list[str], int]:
+    """Return the arguments and then the results, and how many more there are. Constant ones come last, if at all."""
+    columns = list[str]()
+    omitted = 0
+    for prefix, limit in _MAX_COLUMNS.items():
         names = dict.fromkeys(name for row in rows for name in row if name.startswith(prefix))
         constant = [name for name in names if rows[1:] and _is_constant(name, rows)]
         simple = [name for name in constant if prefix == "result" or not isinstance(rows[0].get(name), (list, dict))]
-        yield from [*(name for name in names if name not in constant), *simple][:_MAX_COLUMNS]
+        wanted = [*(name for name in names if name not in constant), *simple]
+        columns += wanted[:limit]
+        omitted += len(wanted[limit:])
+    return columns, omitted
 
 
 def _is_constant(column: str, rows: Sequence[Mapping[str, Json]]) -> bool:

@@ -77,6 +77,33 @@ async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiSe
         assert (await ui_server.http.get(f"/workers?view={view}", headers=headers["ada"])).status_code == 403
 
 
+async def test_project_keeps_its_last_maintainer(ui_server: UiServer, headers: Headers) -> None:
+    members = "/api/v1/projects/north/members/user"
+    http = ui_server.http
+    ada = headers["ada"]
+
+    refused = [
+        await http.delete(f"{members}/ada", headers=ada),
+        await http.put(f"{members}/ada", json={"role": "viewer"}, headers=ada),
+        await http.delete("/api/v1/me/projects/north", headers=ada),
+    ]
+    added_again = await http.put(f"{members}/sam", json={"role": "viewer", "only_new": True}, headers=ada)
+
+    problem = "ada is the last maintainer of north; make somebody else a maintainer first"
+    assert [response.json()["problems"] for response in refused] == [[problem]] * 3
+    assert added_again.json()["problems"] == ["name: sam is already a member, as a submitter; change that role instead"]
+    assert (await http.put(f"{members}/vic", json={"role": "maintainer"}, headers=ada)).status_code == 200
+    assert (await http.delete(f"{members}/ada", headers=ada)).status_code == 200
+
+
+async def test_pages_need_no_default_project_and_no_valid_filter(ui_server: UiServer, headers: Headers) -> None:
+    page = await ui_server.http.get("/members", headers=headers["sam"], follow_redirects=True)
+    assert (page.status_code, page.url.query) == (200, b"project=north")
+
+    page = await ui_server.http.get("/tokens?user=Ada+Lovelace")
+    assert (page.status_code, "There is no such user" in page.text) == (200, True)
+
+
 @pytest.mark.slow
 async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServer, headers: Headers) -> None:
     async def follow(user: str) -> AsyncIterator[str]:
@@ -105,6 +132,7 @@ async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServe
     assert (poll.json()["status"], poll.json()["regions"]) == (404, {})
 
     for user, project in (("sam", "north"), ("zoe", "hidden-lab")):
+        await ui_server.http.put(f"/api/v1/projects/{project}/members/group/owners", json={"role": "maintainer"})
         (await ui_server.http.delete(f"/api/v1/projects/{project}/members/user/{user}")).raise_for_status()
     async with asyncio.timeout(60):
         for stream in streams.values():

@@ -120,5 +120,5 @@ async def test_change_records_the_claimed_name(harness: SchedulerHarness, gatewa
     request = ChangeRunRequest(task="b", priority=9, name="root")
     await run_requests(harness, change(run, request, gateway))
     (done,) = status(harness, run).audit_log
-    assert (done.actor, done.problem) == ("token (claims to be 'root')", None)
+    assert (done.actor, done.problem) == ("the built-in administrator (claims to be 'root')", None)
     assert [harness.get_task(run, n).priority for n in range(2)] == [4, 9]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import and_, bindparam, func, or_, select, true
+from sqlalchemy import ColumnElement, and_, bindparam, func, or_, select, true
 
 from warrener.broker.base import Message
 from warrener.formats.field_types import MAX_INT32
@@ -43,6 +43,10 @@ _TOTAL_LOG_SIZES = select(
         for stream in _STREAMS
     )
 )
+
+
+def _has_word(words: Sequence[str]) -> ColumnElement[bool]:
+    return or_(*map(logs.c.text.icontains, words)) if words else true()
 
 
 class InboxOutboxQueries(BaseQueries):
@@ -88,12 +92,15 @@ class LogAndDeadLetterQueries(BaseQueries):
     def list_run_log(self, run: RunId, words: Sequence[str], offset: int, limit: int) -> Sequence[LogChunkRow]:
         """Return a page of the chunks of all tasks, oldest first. With `words`, a chunk must contain one of them."""
         order = logs.c["received_at", "n", "attempt", "at", "stream", "start"]
-        has_word = or_(*map(logs.c.text.icontains, words)) if words else true()
         # Only the keys are sorted, because the texts can be long.
-        page = select(*logs.primary_key).where(logs.c.run == run, has_word).order_by(*order)
+        page = select(*logs.primary_key).where(logs.c.run == run, _has_word(words)).order_by(*order)
         keys = page.offset(offset).limit(limit).subquery()
         query = select(logs).join(keys, and_(*(logs.c[key.name] == key for key in keys.c)))
         return self._fetch_all(LogChunkRow, query.order_by(*order))
+
+    def count_run_log(self, run: RunId, words: Sequence[str]) -> int:
+        """Return how many chunks `list_run_log` has in all."""
+        return self._connection.scalar(select(func.count()).where(logs.c.run == run, _has_word(words))) or 0
 
     def get_log_sizes(self, ref: TaskRef, attempt: int) -> dict[str, int]:
         """Return the offset at which the last chunk of each stream ends, or 0 if the stream has none."""

@@ -210,10 +210,10 @@ class RunGraphQueries(BaseQueries):
         return AttemptColumns(own_numbers, ready_s, start_s, end_s, states)
 
     def list_items(self, run: RunId, numbers: range) -> ItemColumns:
-        """Return those of some tasks that are items of a map, or that a mapped workflow function has called."""
-        columns = func.coalesce(tasks.c.parent, tasks.c.n), tasks.c.n, tasks.c.name, VISIBLE_STATE
+        """Return those of some tasks that are the work of a run: the items of maps, calls, and single tasks."""
+        columns = func.coalesce(tasks.c.parent, tasks.c.n), tasks.c.n, tasks.c.name, VISIBLE_STATE, tasks.c.attempt
         query = select(*(_build_array(self._dialect, column) for column in columns))
-        query = query.where(_build_range_condition(tasks), tasks.c.name.contains("["), IS_COUNTED, _IS_VISIBLE)
+        query = query.where(_build_range_condition(tasks), IS_COUNTED, _IS_VISIBLE)
         row = self._connection.execute(query, _bind_range(run, numbers)).one()
         return ItemColumns._make(values or [] for values in row)
 

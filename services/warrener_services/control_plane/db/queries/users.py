@@ -123,6 +123,10 @@ class ProjectQueries(BaseQueries):
         change = update(projects).where(projects.c.name == name, total >= 0)
         self._connection.execute(change.values(stored_bytes=total))
 
+    def lock_members(self) -> None:
+        """Keep other transactions that call this from changing members until the commit."""
+        self._lock_installation()
+
     def set_member(self, row: ProjectMemberRow) -> None:
         """Add a member to a project, or change the member's role."""
         self._upsert(project_members, [asdict(row)])

@@ -85,15 +85,16 @@ class AttemptColumns(NamedTuple):
 
 
 class ItemColumns(NamedTuple):
-    """Some items of maps as columns, in no particular order.
+    """Some items of maps, calls and single tasks as columns, in no particular order.
 
-    `map_numbers` has the task number of each item's map. An item that a workflow function has called has its own.
+    `map_numbers` has the task number of each item's map. Any other task has its own.
     """
 
     map_numbers: Sequence[int]
     numbers: Sequence[int]
     names: Sequence[str]
     states: Sequence[str]
+    attempts: Sequence[int]
 
 
 class TaskValues(NamedTuple):

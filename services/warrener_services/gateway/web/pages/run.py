@@ -72,6 +72,8 @@ class ViewQuery(BaseModel):
     level: Level = ""
     start: int = Field(default=0, ge=0, le=MAX_INT32)
     line: int = Field(default=0, ge=0, le=MAX_INT32)
+    back: bool = False
+    """Whether the page of the log ends before `start` and `line`, or without them, at the end of the log."""
 
 
 @dataclass(frozen=True)
@@ -116,6 +118,11 @@ async def show_run(
     elif view == "source":
         body = driver.spec.body if driver else {}
         context = {"source": await load_source(gateway, detail.project, body, selection.path)}
+    elif view == "grid":
+        grid, total = await load_sample_grid(
+            gateway, detail, selection.search, selection.start, has_function=bool(driver)
+        )
+        context = {"grid": grid, "total": total, "page_size": SAMPLES_PER_PAGE}
     else:
         context = await _load_view(request, gateway, detail, whole_graph, selection)
     return render(
@@ -257,16 +264,17 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
         case "tasks":
             return await _load_tasks(request, gateway, run)
-        case "grid":
-            grid, total = await load_sample_grid(gateway, detail, selection.search, selection.start)
-            return {"grid": grid, "total": total, "page_size": SAMPLES_PER_PAGE}
         case "results":
             table = await load_result_table(gateway, run, selection.group, selection.sort, selection.start)
             return {"table": table, "page_size": ROWS_PER_PAGE}
         case "files":
             return await _load_files(gateway, run, selection.path, selection.start)
         case "log":
-            return {"log": await load_run_log(gateway, run, selection.level, (selection.start, selection.line))}
+            return {
+                "log": await load_run_log(
+                    gateway, run, selection.level, (selection.start, selection.line), is_end=selection.back
+                )
+            }
         case _:
             params = await runs.get_params(run, gateway)
             return {

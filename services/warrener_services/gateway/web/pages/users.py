@@ -7,8 +7,9 @@ from typing import Literal
 from fastapi import APIRouter, Request, Response
 
 from warrener.api.audit import AuditEventQuery
-from warrener.api.users import TokenQuery, UserName
+from warrener.api.users import TokenQuery
 from warrener.formats.durations import parse_duration
+from warrener.model.users import BUILT_IN_USER, is_user_name
 from warrener_services.gateway.kinds import users
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.secrets import list_secrets
@@ -43,11 +44,21 @@ async def show_secrets(request: Request, project: ProjectDep, gateway: GatewayDe
 
 
 @router.get("/tokens")
-async def show_tokens(request: Request, gateway: GatewayDep, user: UserName | Literal[""] = "") -> Response:
+async def show_tokens(request: Request, gateway: GatewayDep, user: str = "") -> Response:
     """Show the caller's API tokens or, to an administrator, those of `user`. No page contains a token's secret."""
-    tokens = await users.list_tokens(KindRequest(gateway), TokenQuery(user=user or None))
+    user = user.strip().lower()
+    is_unknown = bool(user) and not is_user_name(user)
+    tokens = [] if is_unknown else await users.list_tokens(KindRequest(gateway), TokenQuery(user=user or None))
     projects = await users.list_projects(KindRequest(gateway))
-    return render(request, "tokens.html", user=user, tokens=tokens, projects=projects, now=gateway.clock.now())
+    return render(
+        request,
+        "tokens.html",
+        user=user,
+        is_unknown=is_unknown,
+        tokens=tokens,
+        projects=projects,
+        now=gateway.clock.now(),
+    )
 
 
 @router.get("/audit")
@@ -68,4 +79,5 @@ async def show_audit_log(
         has_more=len(found) > _PAGE_SIZE,
         query=query,
         since=since,
+        built_in_user=BUILT_IN_USER,
     )

@@ -14,6 +14,7 @@
  * - `data-bulk-summary`: for a command on several runs, how the report of its results begins. The page that
  *   `data-redirect` opens shows the report in `#bulk-result`.
  * - `data-each`: the name of a field. One request is sent for each of its values, such as checked boxes.
+ * - `data-required`: the name of some checkboxes, of which one must be checked.
  * - `data-logs-out`: make the other tabs leave their pages afterwards.
  * - `data-idempotent`: add a `key` to the request, so that pressing the button again after a lost reply is safe.
  *
@@ -105,7 +106,8 @@ async function submit(form, submitter) {
   }
   const requests = buildRequests(form, submitter).map((request) => (isIdempotent ? addKey(form, request) : request));
   clearResult(form);
-  if (!requests.length) {
+  const required = form.getAttribute("data-required");
+  if (!requests.length || (required && !new FormData(form).has(required))) {
     showResult(form, "error", "Select at least one item.");
     return false;
   }

@@ -1,0 +1,99 @@
+"""What a user can find in a run: what ran again, calls made in a loop, values, and lines of its log."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.support.page_scenarios import get_link, list_texts, wait_for_run
+from tests.support.web_ui import UiServer
+
+pytestmark = pytest.mark.slow
+
+LOOP = """
+from warrener import task, workflow
+
+@task
+def load():
+    return 1
+
+@task
+def score(n):
+    metrics = {f"m{i}": i for i in range(30)}
+    return {"secreted": "IL6", "sum_tokens": 12345678901, "mass": 123456789.25, "api_token": "abc", **metrics}
+
+@workflow
+def flow():
+    load()
+    for n in range(3):
+        score(n)
+    score.map([7, 8])
+"""
+ERRORS = [
+    "[E::hts_open_format] Failed to open file",
+    "samtools sort: failed to read header",
+    "Error in library(x) : there is no package called x",
+    "Execution halted",
+    "bash: line 1: bwa: command not found",
+]
+
+
+async def run_to_end(server: UiServer, workflow, state: str = "succeeded") -> str:
+    run = (await server.client.submit(workflow)).id
+    await wait_for_run(server.client, run, state)
+    return run
+
+
+async def test_grid_shows_which_sample_ran_again(ui_server: UiServer, tmp_path: Path) -> None:
+    script = f"test {{{{ item }}}} != C || test -e {tmp_path}/go"
+    tasks = {"align": {"for_each": ["A", "B", "C"], "shell": script}}
+    failed = await run_to_end(ui_server, {"workflow": "w", "tasks": tasks}, "failed")
+    (tmp_path / "go").touch()
+    rerun = (await ui_server.client.rerun(failed)).id
+    await wait_for_run(ui_server.client, rerun, "succeeded")
+
+    page = await ui_server.fetch(f"/runs/{rerun}?view=grid")
+
+    assert list_texts(page, ".grid tbody th") == ["C", "A", "B"]
+    assert ["is-reused" in cell["class"] for cell in page.select(".grid td.step a")] == [False, True, True]
+
+
+async def test_calls_in_a_loop_have_rows_and_their_values_are_shown(ui_server: UiServer, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(LOOP)
+    run = await run_to_end(ui_server, tmp_path / "flow.py")
+
+    grid = await ui_server.fetch(f"/runs/{run}?view=grid")
+    results = await ui_server.fetch(f"/runs/{run}?view=results")
+
+    assert list_texts(grid, ".grid tbody th")[:3] == ["call 1", "call 2", "call 3"]
+    assert "load" not in list_texts(grid, ".grid thead .step")
+    assert {"IL6", "12345678901", "123456789.25", "***"} <= {*list_texts(results, "td.result")}
+    assert "10 more columns are not shown." in list_texts(results, ".pager")
+
+
+async def test_log_jumps_to_its_end_and_knows_the_errors_of_common_tools(ui_server: UiServer) -> None:
+    script = "seq 450; printf '%s\\n' " + " ".join(f"'{line}'" for line in ERRORS)
+    run = await run_to_end(ui_server, {"workflow": "w", "tasks": {"a": {"shell": script}}})
+    first = await ui_server.fetch(f"/runs/{run}?view=log")
+
+    last = await ui_server.fetch(get_link(first, "a[href$='#log-end']"))
+    earlier = await ui_server.fetch(get_link(last, "a[href*='back=true']"))
+    errors = await ui_server.fetch(f"/runs/{run}?view=log&level=error")
+
+    assert list_texts(last, "td.mono") == [*map(str, range(256, 451)), *ERRORS]
+    assert list_texts(earlier, "td.mono") == [*map(str, range(56, 256))]
+    assert list_texts(errors, "td.mono") == ERRORS
+
+
+async def test_grid_of_a_schedule_has_the_days_of_its_time_zone(ui_server: UiServer) -> None:
+    schedule = {"cron": "30 0 * * *", "zone": "Europe/Berlin"}
+    workflow = {"workflow": "daily", "schedule": schedule, "tasks": {"a": {"argv": ["true"]}}}
+    await ui_server.client.deploy(workflow)
+    run = await ui_server.client.submit(workflow, logical_time=datetime(2026, 12, 1, 23, 30, tzinfo=UTC))
+    await wait_for_run(ui_server.client, run.id, "succeeded")
+
+    page = await ui_server.fetch("/workflows/daily?view=grid")
+
+    assert list_texts(page, ".grid tbody th a") == ["Wed 2026-12-02 00:30 Europe/Berlin"]
