@@ -121,7 +121,7 @@ MATRIX = [
     *expect("launcher object", "401 401 404 404 404 200 200 200 200 200 200",
         "GET ~/application-runs/$launched_run", "GET /application-runs/$launched_run",
         "GET ~/runs/$launched_run/files/out.gif", "GET /runs/$launched_run/file?path=out.gif",
-        "GET /runs/$launched_run/content?path=out.gif", launchers="200 404"),
+        "GET /runs/$launched_run/content?path=out.gif", "GET ~/runs/$launched_run/archive", launchers="200 404"),
     *expect("launcher object", "401 401 404 404 404 403 403 403 403 202 202",
         "POST ~/application-runs/$new_launched_run/cancel", launchers="202 404"),
     *expect("launcher list", "401 401 404 404 404 200 200 200 200 200 200",

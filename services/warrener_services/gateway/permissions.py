@@ -117,6 +117,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/timeline": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/files/{path}": LAUNCH_OBJECT,
+    "GET /api/v1/runs/{run}/archive": LAUNCH_OBJECT,
     "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/file-origin": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/task-inputs": VIEW_OBJECT,

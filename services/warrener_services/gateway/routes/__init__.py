@@ -24,7 +24,7 @@ _KIND_PREFIX = "kind:"
 ROUTE_MODULES = {
     "runs": r"deleted-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
     "run_commands": r"runs/[^/]+/(rerun|check-inputs|change|skip|throttle|approve|drive)",
-    "run_files": r"runs/[^/]+/(files|file-pages|file-origin|task-inputs|directory)",
+    "run_files": r"runs/[^/]+/(files|archive|file-pages|file-origin|task-inputs|directory)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
     "tasks": r"runs/[^/]+/tasks",
     "task_logs": r"runs/[^/]+/tasks",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from http import HTTPStatus
 from pathlib import PurePosixPath
 from typing import Annotated
 from urllib.parse import quote
@@ -22,9 +23,11 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_task_inputs
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
+from warrener_services.gateway.storage.archives import iter_archive, make_safe_name
 from warrener_services.gateway.storage.current_files import list_current_layers
 from warrener_services.gateway.storage.run_reader import RunReader, open_run
 from warrener_services.gateway.storage.site_files import SiteFileClient
+from warrener_services.gateway.storage.transfers import start_stream
 
 router = create_router(prefix="/runs/{run}", tags=["runs"])
 
@@ -87,8 +90,31 @@ async def download_file(
     If its site stops responding, the response ends before its `Content-Length`.
     """
     reader = await _open_files(gateway, run, inputs_of, exception_of)
-    headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(PurePosixPath(path).name, safe='')}"}
+    headers = _build_download_headers(PurePosixPath(path).name)
     return await reader.respond(request, path, "application/octet-stream", headers)
+
+
+@router.get("/archive", summary="Download the published files of a run", response_class=StreamingResponse)
+async def download_archive(run: RunIdParam, gateway: GatewayDep) -> Response:
+    """Stream all files that the run has published as a ZIP archive, in a directory that is named after the run.
+
+    Characters that are unsafe in a file name become `_`. If a file cannot be read, the response breaks off.
+    """
+    reader = await open_run(gateway, run)
+    row = reader.run
+    if not (files := await reader.list_published()):
+        raise NotFoundError(f"run {row.id} has no published files")
+    if unlisted := await reader.count_unlisted():
+        raise ConflictError(
+            f"an archive would lack {unlisted:,} of the files of run {row.id}; copy them from their destination"
+        )
+    name = make_safe_name(f"{row.workflow}-{row.id[:8]}")
+    parts = iter_archive(reader, files, name, row.finished_at or row.accepted_at)
+    return await start_stream(parts, HTTPStatus.OK, _build_download_headers(f"{name}.zip"), "application/zip")
+
+
+def _build_download_headers(name: str) -> dict[str, str]:
+    return {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(name, safe='')}"}
 
 
 @router.get("/file-pages", summary="Describe a run's file, or list a directory")

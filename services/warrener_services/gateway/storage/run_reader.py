@@ -67,6 +67,7 @@ class RunReader:
         self._gateway = gateway
         self._client = SiteFileClient(gateway, run.project)
         self._published: FileTree | None = None
+        self._unlisted_count = 0
         self._locations: Mapping[str, str] = {}  # By digest, the run's own paths of results that only its site has.
         self._sees_all = current_access.get().caller.has_role(run.project, Role.VIEWER)
         self.layers = self._client.pack(layers)
@@ -92,6 +93,11 @@ class RunReader:
             return []
         return [entry for entry in files if entry.kind == "file" and entry.path != RESULT_LIST]
 
+    async def count_unlisted(self) -> int:
+        """Return how many published files `list_published` leaves out."""
+        await self._load_published()
+        return self._unlisted_count
+
     async def find(self, path: str, first_entry: int = 0, *, wait: bool = True) -> RunFileResponse:
         """Return the size and the digest of a file, or a page of the entries of a directory."""
         path = _normalize(path)
@@ -110,6 +116,13 @@ class RunReader:
                 raise
             return self._check(path, published.describe(path, first_entry))
 
+    async def find_file(self, path: str) -> RunFileResponse:
+        """Like `find`, but raise `InvalidRequestError` for a directory."""
+        file = await self.find(path)
+        if file.entries is not None:
+            raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
+        return file
+
     async def prepare(self, path: str, file: RunFileResponse) -> RunFileResponse:
         """Have a file that `find` has returned brought to where it can be read. The response may be pending."""
         if await self._is_in_own_store(file):
@@ -123,20 +136,18 @@ class RunReader:
         if file.entries is not None:
             return FileStart(0, "", b"", file.entries, file.next)
         end = min(max_bytes, file.size_bytes)
-        parts = self._read(path, file, 0, end, is_preview=file.size_bytes > max(max_bytes, MAX_PREVIEW_BYTES))
+        parts = self.read(path, file, 0, end, is_preview=file.size_bytes > max(max_bytes, MAX_PREVIEW_BYTES))
         return FileStart(file.size_bytes, file.digest, b"".join([part async for part in parts]) if end else b"")
 
     async def respond(self, request: Request, path: str, media_type: str, headers: Mapping[str, str]) -> Response:
         """Return a response that streams a file, or the range of it that the request asks for."""
-        file = await self.find(path)
-        if file.entries is not None:
-            raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
-        read = partial(self._read, path, file)
+        file = await self.find_file(path)
+        read = partial(self.read, path, file)
         return await build_content_response(
             request, file.digest, file.size_bytes, read, media_type=media_type, headers=headers
         )
 
-    async def _read(
+    async def read(
         self, path: str, file: RunFileResponse, start: int, end: int, *, is_preview: bool = False
     ) -> AsyncGenerator[bytes]:
         """Yield a range of a file. For a preview, the file is neither verified nor fetched from another host."""
@@ -199,6 +210,7 @@ class RunReader:
                     self._published = await asyncio.to_thread(FileTree.build, Manifest(files))
             else:
                 files = output.get("files", ())
+                self._unlisted_count = output.get("omitted", 0)
                 entries = (Entry(file["path"], "file", size_bytes=file["size_bytes"]) for file in files)
                 self._published = FileTree.build(Manifest(entries))
         return self._published
@@ -209,7 +221,7 @@ class RunReader:
             return _NO_FILES
         try:
             file = self._check(RESULT_LIST, await self.request("find", wait=True, path=RESULT_LIST))
-            content = b"".join([part async for part in self._read(RESULT_LIST, file, 0, file.size_bytes)])
+            content = b"".join([part async for part in self.read(RESULT_LIST, file, 0, file.size_bytes)])
             tree = await asyncio.to_thread(_parse_result_list, content, file.digest)
         except (NotFoundError, InvalidManifestError):
             return _NO_FILES

@@ -251,7 +251,13 @@ async def build_content_response(
     headers["Content-Length"] = str(len(wanted))
     if not wanted or request.scope.get(IS_HEAD_SCOPE_KEY):
         return Response(None, status, headers, media_type)
-    parts = read(wanted.start, wanted.stop)
+    return await start_stream(read(wanted.start, wanted.stop), status, headers, media_type)
+
+
+async def start_stream(
+    parts: AsyncGenerator[bytes], status: int, headers: Mapping[str, str], media_type: str
+) -> StreamingResponse:
+    """Return a response once its first part is there, so that an early error is raised here and gets its own status."""
     first = await anext(parts)
 
     async def stream() -> AsyncIterator[bytes]:
