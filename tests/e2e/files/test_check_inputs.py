@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -75,3 +76,18 @@ def test_jobs_on_another_host_are_named_as_not_checked(sshd: Any, tmp_path: Path
     screen = terminal.check_output("run", "w.yaml", "--check-inputs", "--target", target)
     assert "t[A] and 2 more: warning: its inputs were not checked" in screen
     assert screen.count("| warning") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.strace
+def test_program_of_the_project_that_a_command_names_counts_without_being_declared(tmp_path: Path) -> None:
+    (program := tmp_path / "bin/summarize").parent.mkdir()
+    (tmp_path / "w.yaml").write_text("workflow: w\npublish: out\ntasks: {a: {outputs: out, shell: summarize > out}}")
+    terminal = Terminal.create(tmp_path, PATH=f"{program.parent}:{os.environ['PATH']}", WARRENER_CHECK_INPUTS="true")
+    for text in ("old", "new"):
+        program.write_text(f"#!/bin/sh\necho {text}\n")
+        program.chmod(0o755)
+
+        terminal.check_output("run", "w.yaml")
+
+        assert (tmp_path / "results/out").read_text() == f"{text}\n"

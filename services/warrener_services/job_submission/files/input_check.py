@@ -14,6 +14,7 @@ import filecmp
 import json
 import os
 import re
+import shutil
 import tempfile
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -249,13 +250,28 @@ class InputChecker:
 
     def _is_undeclared(self, path: Path) -> bool:
         """Return whether a path is a file of the user that is neither an input nor the job's own."""
-        if not (self._is_users(path) and path.is_file()) or _resolve(path) in self._sources:
+        if (
+            not (self._is_users(path) and path.is_file())
+            or _resolve(path) in self._sources
+            or self._is_named_program(path)
+        ):
             return False
         stats = path.stat()
         # A copy can preserve the modification time, and a new hard link updates the change time.
         is_new = (stats.st_ctime_ns if stats.st_nlink == 1 else stats.st_mtime_ns) > self._job.started_ns
         is_output = not self._is_private and self._get_name(path) in self._outputs
         return not (is_new or is_output or self._has_copy(path))
+
+    def _is_named_program(self, path: Path) -> bool:
+        """Return whether the job's command names a program on `PATH`, whose content the cache key then has."""
+        found = path.name in self._command_words and shutil.which(path.name, path=self._job.env.get("PATH", ""))
+        return bool(found) and _resolve(str(found)) == _resolve(path)
+
+    @cached_property
+    def _command_words(self) -> set[str]:
+        spec = self._job.spec
+        words = () if spec.function or spec.is_in_container else list_job_words(spec)
+        return {word.text for word in words if not word.is_fragment}
 
     def _is_users(self, path: Path) -> bool:
         """Return whether a path belongs neither to Warrener nor to the system nor to installed software."""
