@@ -6,6 +6,7 @@ the cluster, and Warrener's command on a machine that reaches it by SSH. Jobs ar
 
 from __future__ import annotations
 
+import compileall
 import subprocess
 import time
 from pathlib import Path
@@ -31,6 +32,8 @@ rule write:
 def compare_with_slurm_plugin(directory: Path, jobs: int) -> dict[str, Any]:
     """Return the seconds and the Slurm jobs that both systems need for a Snakefile with some independent jobs."""
     subprocess.run([CHECKOUT / "scripts/setup", f"peer-{_PEER}"], check=True)
+    environment = CHECKOUT / ".warrener/peers" / _PEER
+    compileall.compile_dir(environment / "lib", quiet=2)  # The cluster's user cannot write bytecode there.
     directory.chmod(0o755)
     config = {"SchedulerParameters": "batch_sched_delay=3", "MinJobAge": 3600}
     slurm = SlurmServer(directory, nodes=2, cpus=2, extra_config=config, accounts=True)
@@ -39,7 +42,7 @@ def compare_with_slurm_plugin(directory: Path, jobs: int) -> dict[str, Any]:
         with open_project(slurm) as project:
             project.link_installation()
             remote = project.remote_home / "warrener-projects/lab"
-            create_environment(project, remote, CHECKOUT / ".warrener/peers" / _PEER)
+            create_environment(project, remote, environment)
             (project.directory / ".warrenerignore").write_text(".cache\n.local\n")
             (project.directory / "Snakefile").write_text(_SNAKEFILE.format(jobs=jobs))
             ours = ("warrener", "run", "Snakefile", f"--on=HPC:{remote}", "--target=slurm", "--pilots=4", "--quiet")
