@@ -7,6 +7,7 @@ the cluster, and Warrener's command on a machine that reaches it by SSH. Jobs ar
 from __future__ import annotations
 
 import compileall
+import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -47,7 +48,9 @@ def compare_with_slurm_plugin(directory: Path, jobs: int) -> dict[str, Any]:
             (project.directory / "Snakefile").write_text(_SNAKEFILE.format(jobs=jobs))
             ours = ("warrener", "run", "Snakefile", f"--on=HPC:{remote}", "--target=slurm", "--pilots=4", "--quiet")
             pilots_s, pilots_jobs = _measure(slurm, project, *ours)
-            plugin = f"cd {remote} && rm -r out .snakemake && .venv/bin/snakemake --executor=slurm --jobs={jobs}"
+            _add_slurm_commands(slurm, remote / ".venv/bin")
+            prepare = f"cd {remote} && rm -r out .snakemake && PATH={remote}/.venv/bin:$PATH"
+            plugin = f"{prepare} && snakemake --executor=slurm --jobs={jobs}"
             plugin_s, plugin_jobs = _measure(slurm, project, "sh", "-c", plugin)
             counts = [len([*(place / "out").iterdir()]) for place in (project.directory, remote)]
     finally:
@@ -58,6 +61,14 @@ def compare_with_slurm_plugin(directory: Path, jobs: int) -> dict[str, Any]:
         "pilots_s": pilots_s, "pilots_jobs": pilots_jobs, "plugin_s": plugin_s, "plugin_jobs": plugin_jobs,
         "ratio": round(pilots_s / plugin_s, 2), "met": pilots_s <= _MAX_RATIO * plugin_s,
     }  # fmt: skip
+
+
+def _add_slurm_commands(slurm: SlurmServer, directory: Path) -> None:
+    """Let jobs find this private cluster, although the plug-in removes Slurm's variables from their environment."""
+    for name in ("srun", "scontrol"):
+        script = f'#!/bin/sh\nSLURM_CONF={slurm.env["SLURM_CONF"]} exec {shutil.which(name)} "$@"\n'
+        (directory / name).write_text(script)
+        (directory / name).chmod(0o755)
 
 
 def _measure(slurm: SlurmServer, project: Project, *argv: str) -> tuple[float, int]:
