@@ -9,6 +9,7 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker, run_sync
 from warrener.api.admin import WorkerView
 from warrener.core.errors import FencedError
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat, HostAttributes
 from warrener.model.ids import InstanceId
 from warrener_services.control_plane.db.rows.workers import WORKER_RETENTION, WORKER_TABLE_SHARD
@@ -80,6 +81,15 @@ def test_silent_worker_has_note_if_no_scheduler_is_running(harness: SchedulerHar
     (silent,) = table.read(harness.now + HEARTBEAT_TTL + SECOND)
     assert silent.state == "silent"
     assert "no scheduler is recording heartbeats" in silent.note
+
+
+def test_worker_of_a_failed_host_is_silent_until_its_next_heartbeat(harness: SchedulerHarness, table: Table) -> None:
+    worker = make_job_worker("a")
+    table.write(worker.heartbeat(member="node"))
+    harness.deliver(MembershipUpdate(members=[GossipMemberInfo(name="node", status="failed")]))
+    assert [item.state for item in table.write()] == ["silent"]
+    harness.now += SECOND
+    assert [item.state for item in table.write(worker.heartbeat(member="node"))] == ["up"]
 
 
 def test_worker_is_silent_after_clock_was_set_back(harness: SchedulerHarness, table: Table) -> None:

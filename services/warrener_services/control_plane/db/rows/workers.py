@@ -41,6 +41,7 @@ class WorkerRow(NamedTuple):
 
     Attributes:
         host: The name of the host, which is `HOST@POOL` in a named pool.
+        state: That of the heartbeat, or `silent` if the scheduler has since found the worker or its host to be lost.
         attempts: The number of attempts that the worker holds.
         attributes: The host attributes, or None if the worker has not sent them yet.
         speed: The measured speed of the worker's host, where 1 is the average.
@@ -57,7 +58,7 @@ class WorkerRow(NamedTuple):
     site: str
     host: str
     member: str | None
-    state: Literal["up", "draining", "leaving", "disconnected"]
+    state: Literal["up", "draining", "leaving", "disconnected", "silent"]
     target_error: str
     slots: int
     free: int
@@ -131,11 +132,11 @@ class WorkerRow(NamedTuple):
         return location is not None and self.site == location.site and self.site_dir_id.endswith(location.directory)
 
     def is_silent(self, now: datetime) -> bool:
-        """Return whether the worker's last heartbeat is too old for the worker to count as running.
+        """Return whether the worker is lost, or its last heartbeat is too old for it to count as running.
 
         A heartbeat far in the future counts as too old, because it was written before the clock was set back.
         """
-        return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
+        return self.state == "silent" or abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
 
     def is_responsive(self, now: datetime) -> bool:
         """Return whether the worker can be expected to answer a request."""

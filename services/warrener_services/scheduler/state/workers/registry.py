@@ -268,12 +268,21 @@ class WorkerRegistry:
         return self._gossip_tags.apply(row, now)
 
     def list_rows(self) -> list[WorkerRow]:
-        """Return the rows of the registered workers, and of those that have recently shut down."""
+        """Return the rows of the registered workers, and of those that have recently shut down.
+
+        A worker is `silent` from the moment of the alert about it or its host, so that no list contradicts that alert.
+        """
         # A tick may be changing the registry in another thread. Copying a dict is atomic, and iterating over it is not.
         workers = self._workers.copy()
         left = self._left.copy()
         disconnected = {name: row for name, row in self._disconnected.copy().items() if row.target_error}
-        return list((left | {name: worker.row for name, worker in workers.items()} | disconnected).values())
+        rows = {
+            name: worker.row._replace(state="silent")
+            if name in self.alerted_lost or self._is_lost(worker)
+            else worker.row
+            for name, worker in workers.items()
+        }
+        return list((left | rows | disconnected).values())
 
     def _update_locations(self, pool: PoolObservations, site: str) -> None:
         for name in pool.workers:
