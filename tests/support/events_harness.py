@@ -6,7 +6,7 @@ import asyncio
 from datetime import timedelta
 from functools import cache
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import httpx
 
@@ -55,23 +55,8 @@ class _InProcessConnection(BlockingGatewayConnection):
         self._harness, self._session = events_harness, None
 
     async def send(self, request: HttpRequest) -> Any:
-        async def send() -> httpx.Response:
-            async with httpx.AsyncClient(
-                transport=httpx.ASGITransport(_get_app()), base_url="http://gateway"
-            ) as client:
-                writer = asyncio.create_task(_CurrentGateway.gateway.submission_writer.run())
-                headers = {"Content-Type": "application/json"} if request.content else {}
-                try:
-                    return await client.request(
-                        request.method, request.target, content=request.content, headers=headers
-                    )
-                finally:
-                    writer.cancel()
-
-        _CurrentGateway.gateway = self._harness.gateway
-        _CurrentGateway.gateway.broker = AsyncMock()
-        with patch("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0):
-            response = asyncio.run(send())
+        headers = self._harness.client_headers | ({"Content-Type": "application/json"} if request.content else {})
+        response = self._harness.send_http(request.method, request.target, content=request.content, headers=headers)
         if response.is_error:
             raise InvalidRequestError(f"{response.status_code} {response.json()['problems']}")
         return response.json()
@@ -94,6 +79,25 @@ class EventsHarness(SchedulesHarness):
     def __init__(self, now: str = "2026-03-01T12:00:00Z", **more: Any) -> None:
         super().__init__(now, **more)
         self.client = InProcessClient(self)
+        self.client_headers: dict[str, str] = {}
+
+    def send_http(self, method: str, target: str, **options: Any) -> httpx.Response:
+        """Send a request to the gateway app, with the options of `httpx`."""
+
+        async def send() -> httpx.Response:
+            async with httpx.AsyncClient(
+                transport=httpx.ASGITransport(_get_app()), base_url="http://gateway"
+            ) as client:
+                writer = asyncio.create_task(_CurrentGateway.gateway.submission_writer.run())
+                try:
+                    return await client.request(method, target, **options)
+                finally:
+                    writer.cancel()
+
+        _CurrentGateway.gateway = self.gateway
+        _CurrentGateway.gateway.broker = AsyncMock(get_error=Mock(return_value=""))
+        with patch("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0):
+            return asyncio.run(send())
 
     def crash(self) -> None:
         super().crash()

@@ -6,7 +6,7 @@ import asyncio
 from datetime import datetime
 from typing import Any
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.api.admin import PauseRequest
 from warrener.api.schedules import BackfillRequest, BackfillResponse, DeployRequest, DeployResponse
 from warrener.formats.timezones import MAX_DATETIME
@@ -50,14 +50,14 @@ class SchedulesHarness(SchedulerHarness):
         return asyncio.run(routes.deploy(request, "default", self.gateway))
 
     def pause(self) -> None:
-        run_sync(
+        asyncio.run(
             pause_schedule(
                 KindRequest(self.gateway, SCHEDULE_NAME.partition("/")[2], project="default"), PauseRequest()
             )
         )
 
     def resume(self) -> None:
-        run_sync(
+        asyncio.run(
             resume_schedule(
                 KindRequest(self.gateway, SCHEDULE_NAME.partition("/")[2], project="default"), PauseRequest()
             )

@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 from pydantic import Field, field_validator
 
 from warrener.api.base import AttributedRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.status import StatusView
 from warrener.formats.field_types import CpuLoad, Int64, LongString, UtcDatetime
 from warrener.formats.json_utils import Json
 from warrener.messages.heartbeats import GossipAttributes, HostAttributes
@@ -33,7 +34,9 @@ class SuspensionView(ResponseModel):
     at: UtcDatetime
     begins_at: UtcDatetime | None = None
     ends_at: UtcDatetime | None = None
-    warning: LongString = Field(default="", description="Set in the response to a pause if the name may be mistyped.")
+    warning: LongString = Field(
+        default="", description="Set for a pause if the name may be mistyped, and for a resume if other drains remain."
+    )
 
 
 class WorkerTaskView(ResponseModel):
@@ -102,7 +105,10 @@ class WorkerView(ResponseModel):
     standby_hosts: ResponseList[LongString] = Field(
         default=[], description="The hosts of standby workers with the same name."
     )
-    suspension: SuspensionView | None = Field(default=None, description="The active suspension of the worker, if any.")
+    suspension: SuspensionView | None = Field(default=None, description="The first of `suspensions`, if any.")
+    suspensions: ResponseList[SuspensionView] = Field(
+        default=[], description="The active drains of the worker, its host, its targets and its site."
+    )
     note: LongString = Field(
         default="", description="Why the worker receives less work than it could take, or none at all."
     )
@@ -110,13 +116,15 @@ class WorkerView(ResponseModel):
     tasks: ResponseList[WorkerTaskView] | None = Field(
         default=None, description="The tasks that occupy its slots, oldest first. It is set only on request."
     )
+    other_tasks: Int64 = Field(default=0, description="The number of tasks of other projects, which `tasks` omits.")
+    other_slots: Int64 = Field(default=0, description="The slots that those tasks occupy.")
 
 
 def count_used_slots(worker: WorkerView) -> int:
     """Return how many of a worker's slots are occupied. Its `tasks`, if set, are more recent than its heartbeat."""
     # Only a worker that takes tasks reports its idle slots as free.
     reported = worker.slots - worker.free - worker.withheld if worker.state == "up" and worker.attempts else 0
-    assigned = sum(task.slots for task in worker.tasks or ())
+    assigned = sum(task.slots for task in worker.tasks or ()) + worker.other_slots
     attempts = 0 if worker.state in ("gone", "silent") else worker.attempts  # Their last heartbeat is out of date.
     return min(worker.slots, max(reported, assigned, attempts))
 
@@ -265,6 +273,16 @@ class SuspensionRequest(PauseRequest):
     )
 
 
+class EndSuspensionRequest(PauseRequest):
+    """A request to end a drain or a pause."""
+
+    at: UtcDatetime | None = Field(
+        default=None,
+        description="The `at` of the pause that the caller has seen. "
+        "The request then fails if another pause has replaced it, and succeeds if it has already ended.",
+    )
+
+
 class LimitView(ResponseModel):
     """A named limit on the amount of work that may run concurrently."""
 
@@ -284,6 +302,7 @@ class LimitView(ResponseModel):
     reason: LongString = ""
     at: UtcDatetime | None = None
     pause: SuspensionView | None = Field(default=None, description="The limit's active or scheduled pause.")
+    status: StatusView = StatusView()
 
 
 class LimitTaskView(ResponseModel):
@@ -299,6 +318,9 @@ class LimitDetailView(LimitView):
 
     held_by: ResponseList[LimitTaskView] = Field(default=[])
     next: ResponseList[LimitTaskView] = Field(default=[])
+    holders: Int64 = Field(default=0, description="The number of tasks that hold it, in all projects.")
+    other_holders: Int64 = Field(default=0, description="How many of `holders` belong to other projects.")
+    other_waiting: Int64 = Field(default=0, description="How many of `waiting` belong to other projects.")
 
 
 class LimitDefinition(RequestModel):

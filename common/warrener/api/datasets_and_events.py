@@ -13,6 +13,7 @@ from warrener.api.base import (
     ResponseList,
     ResponseModel,
 )
+from warrener.api.status import StatusView
 from warrener.formats.field_types import (
     MAX_RESPONSE_ITEMS,
     Count,
@@ -186,6 +187,7 @@ class EventConsumerView(ResponseModel):
     lag: Count
     paused_at: UtcDatetime | None = None
     blocked: MessageText = ""
+    status: StatusView = StatusView()
     counts: dict[ShortString, Int64] = Field(max_length=MAX_RESPONSE_ITEMS)
 
 

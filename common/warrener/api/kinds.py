@@ -144,7 +144,7 @@ def _build_write_verbs(role: Role, definition: str) -> dict[Verb, Operation]:
 _EVENTS = "api.datasets_and_events"
 _SUSPENSION_VERBS: dict[Verb, Operation] = {
     "pause": Operation(Role.ADMIN, "api.admin:SuspensionView", "api.admin:SuspensionRequest"),
-    "resume": Operation(Role.ADMIN, "api.admin:SuspensionView", "api.admin:PauseRequest", is_idempotent=False),
+    "resume": Operation(Role.ADMIN, "api.admin:SuspensionView", "api.admin:EndSuspensionRequest", is_idempotent=False),
 }
 _CONSUMER_VERBS: dict[Verb, Operation] = {
     **_build_read_verbs(

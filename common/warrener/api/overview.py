@@ -8,6 +8,7 @@ from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
 from warrener.api.runs import RunFailureView, RunView
+from warrener.api.status import StatusView
 from warrener.api.tasks import WaitReasonView
 from warrener.formats.field_types import Int64, LongString, UtcDatetime
 
@@ -55,6 +56,17 @@ class OverviewView(ResponseModel):
     open_alerts: ResponseDict[Int64] = Field(description="The number of open alerts of each severity.")
     dead_letters: Int64
     services: ResponseList[ServiceHealthView]
+    is_idle: bool = Field(
+        default=False,
+        description="Whether this is a local server that has stopped its scheduler and workers until a run needs them.",
+    )
+
+
+class WaitCauseView(ResponseModel):
+    """The ready tasks of a queue that wait for the same thing."""
+
+    count: Int64
+    reason: WaitReasonView = Field(description="The explanation of one of the first of these tasks.")
 
 
 class QueueView(ResponseModel):
@@ -63,15 +75,19 @@ class QueueView(ResponseModel):
     name: LongString
     target: LongString | None = Field(default=None, description="The target whose jobs it holds, if any.")
     ready: Int64 = Field(description="The number of tasks that are waiting for a slot or for a limit.")
-    oldest_ready_at: UtcDatetime | None = None
+    other_ready: Int64 = Field(default=0, description="How many of `ready` belong to other projects.")
+    oldest_ready_at: UtcDatetime | None = Field(default=None, description="It ignores the tasks of other projects.")
     in_flight: Int64 = Field(description="The number of tasks that have been sent to workers.")
+    other_in_flight: Int64 = Field(default=0, description="How many of `in_flight` belong to other projects.")
     workers: ResponseList[LongString] = Field(description="The workers that are up.")
     slots: Int64 = Field(description="The slots of those workers.")
     used: Int64 = Field(description="How many of them tasks occupy. Slots that are withheld are neither used nor free.")
     free: Int64
-    wait_reason: WaitReasonView | None = Field(
-        default=None, description="Why a task at the head of the queue has not started. Only the first queues have it."
+    causes: ResponseList[WaitCauseView] = Field(
+        default=[], description="The main causes of waiting, the most common first. Only the first queues have them."
     )
+    wait_reason: WaitReasonView | None = Field(default=None, description="The reason of the first of `causes`.")
+    status: StatusView = StatusView()
 
 
 class FailedAttemptView(ResponseModel):

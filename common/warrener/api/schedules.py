@@ -5,6 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest, ResponseList, ResponseModel
+from warrener.api.status import StatusView
 from warrener.formats.field_types import (
     MAX_INT32,
     Int64,
@@ -102,6 +103,10 @@ class ScheduleView(ResponseModel):
     )
     paused_at: UtcDatetime | None = None
     pause_reason: LongString = ""
+    rejection: LongString = Field(default="", description="Why every occurrence is skipped, whatever `state` is.")
+    status: StatusView = Field(
+        default=StatusView(), description="The state of the whole workflow, with its trigger, its owner and all pauses."
+    )
 
 
 class DeployResponse(ScheduleView):

@@ -10,6 +10,7 @@ from pydantic import AfterValidator, Field
 from warrener.api.base import AttributedRequest, RequestModel, ResponseList, ResponseModel
 from warrener.api.runs import RunView
 from warrener.api.schedules import ScheduleDetailView, ScheduleView
+from warrener.api.status import StatusView
 from warrener.formats.field_types import Int64, LongString, UtcDatetime
 from warrener.formats.json_utils import Json
 from warrener.messages.base import DigestText, KeyText
@@ -32,6 +33,7 @@ class WorkflowView(ResponseModel):
 
     name: LongString
     deployment: ScheduleView | None = Field(default=None, description="Its deployed version and its schedule, if any.")
+    status: StatusView = StatusView()
     recent_runs: ResponseList[RecentRunView] = Field(description="Its latest runs, newest first.")
     unfinished: Int64 = Field(description="The number of its unfinished runs.")
     active_run: RunView | None = Field(
@@ -80,6 +82,10 @@ class WorkflowDetailView(ResponseModel):
 
     name: LongString
     description: LongString = ""
+    status: StatusView = StatusView()
+    dependents: ResponseList[LongString] = Field(
+        default=[], description="The deployed workflows that its data sets trigger, or that await them or its runs."
+    )
     deployment: ScheduleDetailView | None = Field(
         default=None,
         description="Its versions and schedule, if it is or was deployed. The `definition` is left out.",

@@ -221,7 +221,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /reports/{run}/{scope}/{code}/{path}": PUBLIC,
     "GET /runs/{run}/tasks/{name}": VIEW_OBJECT,
     "GET /alerts/{alert}": VIEW_OBJECT,
-    "GET /workflows": VIEW_PROJECT,
+    "GET /workflows": VIEW_LIST,
     "GET /workflows/{name}": VIEW_PROJECT,
     "GET /datasets": VIEW_PROJECT,
     "GET /datasets/{path}": VIEW_PROJECT,

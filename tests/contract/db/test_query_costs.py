@@ -101,6 +101,7 @@ async def test_work_of_queries_across_runs_does_not_grow_with_history(
     queries = {
         **queries,
         "workflows": lambda tx: tx.monitoring.list_workflow_names(10),
+        "projects": lambda tx: tx.monitoring.list_run_projects(),
         "recent": lambda tx: tx.monitoring.list_recent_runs("w", 10),
         "unfinished": lambda tx: (tx.monitoring.count_unfinished_by_workflow(), tx.runs.count_unfinished_by_state()),
         "by owner": lambda tx: tx.runs.count_unfinished_by("owner"),

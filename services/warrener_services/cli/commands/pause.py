@@ -103,8 +103,6 @@ def pause(
     effect = "Nothing is running there." if wait else reference.kind.pause_effect
     message = f"{name} is paused{period}. {effect}\nTo resume it: warrener resume {name}{option}"
     _print_outcome(reference, done, message, as_json=as_json)
-    if warning := getattr(done, "warning", ""):
-        print_stderr(f"warning: {warning}")
 
 
 @command(_RESUME_EPILOG)
@@ -148,6 +146,8 @@ def _print_outcome(reference: ObjectReference, done: Any, message: str, *, as_js
         print_schedules(done)
     is_pending = reference.kind.name == "run" and done.pending  # No scheduler has applied the command yet.
     print_result(done, done.pending if is_pending else message, as_json=as_json)
+    if warning := getattr(done, "warning", ""):
+        print_stderr(f"warning: {warning}")
 
 
 def parse_next_time(text: str, after: datetime, option: str) -> datetime:

@@ -37,6 +37,7 @@ from warrener_services.cli.options import (
     RunReasonOption,
     TaskArgument,
     WatchOption,
+    WorkflowProjectOption,
     note_named_runs,
     open_client,
     open_run_reader,
@@ -88,9 +89,13 @@ _WHY_EPILOG = """
   warrener why results/P1.vcf     # what made it, and whether it is out of date
   warrener why k7f2/plot          # one task
   warrener why last               # the latest run and its unfinished tasks
+  warrener why workflow/nightly   # what holds it back
 
 For a run or a task, the explanation says what is missing, which service to start, or when the wait will end.
+
+The kinds are workflow, schedule, trigger, source, limit, queue and worker.
 """
+_EXPLAINED_KINDS = ("workflow", "schedule", "trigger", "source", "limit", "queue", "worker")
 
 
 _GROUP_EPILOG = """
@@ -440,17 +445,25 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
 @command(_WHY_EPILOG)
 def why(
     run: Annotated[
-        str, typer.Argument(metavar="RUN[/TASK]|FILE", help="A run ID, a unique prefix of one, `last`, or a file.")
+        str,
+        typer.Argument(
+            metavar="RUN[/TASK]|FILE|KIND/NAME", help="A run ID, a unique prefix of one, `last`, a file, or an object."
+        ),
     ],
     task: TaskArgument = None,
     *,
+    project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Explain a wait, or where a file comes from."""
+    """Explain a wait, a state, or where a file comes from."""
     problem = None
     if task is not None or not os.path.isfile(run):  # noqa: PTH113 - it never raises
         try:
-            _explain_wait(*split_run_and_task(run, task), as_json=as_json)
+            kind, _, name = run.partition("/")
+            if kind in _EXPLAINED_KINDS and name and task is None:
+                _explain_state(kind, name, project, as_json=as_json)
+            else:
+                _explain_wait(*split_run_and_task(run, task), as_json=as_json)
         except (NotFoundError, ConflictError, InvalidRequestError) as error:  # `bam/A` could be a task or an output.
             if task is not None:
                 raise
@@ -469,6 +482,17 @@ def why(
             is_path = os.path.isdir(run) or ("." in run and "[" not in run)  # noqa: PTH112 - it never raises
             raise (error if problem is None or is_path else problem) from None
     print_result(found, "\n".join(found.format_lines()), as_json=as_json)
+
+
+def _explain_state(kind: str, name: str, project: str | None, *, as_json: bool) -> None:
+    from warrener_services.cli.formatting.statuses import print_reasons
+    from warrener_services.cli.object_explanations import explain_object
+
+    with open_client() as client:
+        status = explain_object(client, kind, name, project)
+    print_result(status, f"{kind}/{name}: {status.label}", as_json=as_json)
+    if not as_json:
+        print_reasons(status)
 
 
 def _explain_wait(name: str, task: str | None, *, as_json: bool) -> None:

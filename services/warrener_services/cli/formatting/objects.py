@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from warrener.formats.control_characters import shorten_reason
+from warrener_services.cli.formatting.statuses import print_reasons
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -90,7 +91,7 @@ def _print_consumers(kind: str, hint: str, found: Sequence[EventConsumerView]) -
             item.name,
             f"{item.lag:,}",
             ", ".join(f"{number:,} {outcome}" for outcome, number in item.counts.items()),
-            f"paused {format_age(item.paused_at)}" if item.paused_at else format_one_line(item.blocked) or "active",
+            ": ".join(filter(None, (item.status.label.lower(), format_one_line(item.blocked)))),
         )
         for item in found
     ]
@@ -110,10 +111,16 @@ def _print_limits(found: Sequence[LimitView]) -> None:
 
 
 def _print_limit(found: LimitDetailView) -> None:
+    from warrener.api.status import format_other_tasks
+
     print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
-    _print_pauses([found.pause])
+    print_reasons(found.status)
     _print_tasks("USED BY", found.held_by)
+    if found.other_holders:
+        print_line(f"Held by {format_other_tasks(found.other_holders)}.")
     _print_tasks("NEXT", found.next)
+    if found.other_waiting:
+        print_line(f"Needed by {format_other_tasks(found.other_waiting)}.")
 
 
 def _format_maximum(maximum: int | None) -> str:

@@ -15,6 +15,7 @@ from warrener.api.schedules import (
 from warrener.formats.durations import format_duration
 from warrener.formats.json_utils import dump_json
 from warrener.formats.timezones import format_timestamp, get_timezone, list_timezone_names
+from warrener_services.cli.formatting.statuses import print_reasons
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
@@ -43,6 +44,8 @@ def describe_next_occurrence(view: ScheduleView) -> str:
     """Return a sentence that says when a workflow will run next."""
     if view.state == "paused":
         return f"It was paused {format_age(view.paused_at)} by {format_one_line(view.pause_reason)}"
+    if view.rejection and view.next:
+        return f"It cannot run, because {format_one_line(view.rejection, 1_000)}."
     if view.held_back_since:
         return (
             f"Its occurrences since {format_local_time(view.held_back_since, view.zone)} are held back by "
@@ -62,7 +65,8 @@ def print_schedules(views: Sequence[ScheduleView]) -> None:
         (
             item.workflow,
             str(item.version),
-            item.state + f", {item.waiting:,} waiting" * bool(item.waiting),
+            (item.status.label.lower() if item.status.reasons else item.state)
+            + f", {item.waiting:,} waiting" * bool(item.waiting),
             _format_recurrence(item),
             _format_next_time(item),
         )
@@ -76,7 +80,8 @@ def print_schedules(views: Sequence[ScheduleView]) -> None:
 def _format_next_time(view: ScheduleView) -> str:
     if view.held_back_since:
         return f"{format_local_time(view.held_back_since, view.zone)}, held back"
-    return format_local_time(view.next[0].logical_time, view.zone) if view.next and view.state == "active" else ""
+    is_active = view.state == "active" and not view.rejection
+    return format_local_time(view.next[0].logical_time, view.zone) if view.next and is_active else ""
 
 
 def print_schedule(view: ScheduleDetailView) -> None:
@@ -86,14 +91,14 @@ def print_schedule(view: ScheduleDetailView) -> None:
         print_line(f"  {name}: {format_one_line(value if isinstance(value, str) else dump_json(value))}")
     if view.active_runs:
         print_line(f"Unfinished runs: {', '.join(view.active_runs)}")
-    if view.waiting:
-        print_line(f"Occurrences waiting for an earlier run, a quota or the end of a pause: {view.waiting:,}")
+    if view.status.reasons:
+        print_line(f"State: {view.status.label}")
+        print_reasons(view.status)
     print_line()
     rows = [
         (str(item.version), (item.digest or "removed")[:12], item.by, format_age(item.at)) for item in view.versions
     ]
     print_table(("VERSION", "DIGEST", "BY", "DEPLOYED"), rows, right=("VERSION",))
-    _warn_if_overdue([view])
 
 
 def print_upcoming(occurrences: Sequence[UpcomingOccurrenceView], zone: str) -> None:

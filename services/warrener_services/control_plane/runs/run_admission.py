@@ -29,6 +29,7 @@ from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.notify import get_notify_spec
 from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
 from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
+from warrener_services.control_plane.db.rows.users import ProjectMemberRow
 
 if TYPE_CHECKING:
     from warrener_services.control_plane.db.base import Transaction
@@ -200,17 +201,20 @@ def build_definition_row(definition: WorkflowDefinition) -> WorkflowDefinitionRo
     )
 
 
-def get_owner_rejection(tx: Transaction, owner: str, project: str) -> str | None:
+def get_owner_rejection(
+    tx: Transaction, owner: str, project: str, *, without: ProjectMemberRow | None = None
+) -> str | None:
     """Return an error message if the owner of a deployment may not have new runs in a project, or else None.
 
     An owner who is not a user was chosen by an administrator, and is accepted. Expired OIDC groups still count, because
-    a schedule must not depend on a daily login.
+    a schedule must not depend on a daily login. With `without`, the answer is that after this member's removal.
     """
     if (user := tx.users.get(owner.partition(OWNER_SEPARATOR)[0])) is None:
         return None
+    role = tx.projects.get_roles(user, None, without=without).get(project, Role.VIEWER)
     if user.is_disabled:
         problem = "is disabled"
-    elif user.is_admin or tx.projects.get_roles(user, None).get(project, Role.VIEWER).includes(Role.SUBMITTER):
+    elif user.is_admin or role.includes(Role.SUBMITTER):
         return None
     else:
         problem = f"may not submit runs to the project {project}"

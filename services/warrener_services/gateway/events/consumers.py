@@ -28,6 +28,7 @@ from warrener_services.control_plane.events.journal import PENDING_OUTCOMES, Eve
 from warrener_services.control_plane.events.topics import format_topic, get_display_name
 from warrener_services.control_plane.events.workflow_links import link_source
 from warrener_services.gateway.workflows.deployments import load_deployed_definition
+from warrener_services.gateway.workflows.statuses import build_consumer_status
 
 _MAX_DEAD_LETTERS = 10_000
 _PREVIEW_CHARS = 300
@@ -49,8 +50,9 @@ def get_consumer(rows: EventQueries, name: str) -> EventConsumerRow:
     )
 
 
-def build_consumer_view(rows: EventQueries, row: EventConsumerRow) -> EventConsumerView:
+def build_consumer_view(tx: Transaction, row: EventConsumerRow) -> EventConsumerView:
     """Build the API view of an event source or data trigger, with its counts of unread and processed events."""
+    rows = tx.events
     links = rows.links.list_where_in("name", [row.name], role="consumes")
     lag = sum(
         rows.entries.count(MAX_RESPONSE_ITEMS, after=max(row.offset, item.since), topic=item.topic) for item in links
@@ -60,7 +62,12 @@ def build_consumer_view(rows: EventQueries, row: EventConsumerRow) -> EventConsu
     }
     counts = {name: number for name, number in {**json.loads(row.counts), **counts}.items() if number}
     return EventConsumerView.from_row(
-        row, name=get_display_name(row.name), rule=json.loads(row.rule), counts=counts, lag=lag
+        row,
+        name=get_display_name(row.name),
+        rule=json.loads(row.rule),
+        counts=counts,
+        lag=lag,
+        status=build_consumer_status(tx, row),
     )
 
 
@@ -163,7 +170,7 @@ def remove_source(journal: EventJournal, project: str, source: str) -> None:
         NotFoundError: If the source does not exist.
         ConflictError: If it still has unprocessed events or dead letters, which would be lost.
     """
-    view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_topic("source", project, source)))
+    view = build_consumer_view(journal.tx, get_consumer(journal.rows, format_topic("source", project, source)))
     if remaining := view.lag + sum(view.counts.get(item, 0) for item in PENDING_OUTCOMES):
         raise ConflictError(
             f"{source} still has {remaining:,} pending or dead-lettered events; wait until they are processed, "

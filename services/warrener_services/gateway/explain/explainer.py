@@ -8,7 +8,7 @@ from functools import cache, cached_property
 
 from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.messages.control import SchedulerDemand
+from warrener.messages.control import QueueWait, SchedulerDemand
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.scheduling_policy import SchedulingPolicy
 from warrener_services.control_plane.db.base import Transaction
@@ -17,6 +17,7 @@ from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.shards import ShardLeaseRow
 from warrener_services.control_plane.db.rows.suspensions import ActiveSuspensions
 from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.db.scheduling_keys import compute_scheduling_key_digest
 from warrener_services.gateway.explanation_formatting import Explanation
 from warrener_services.gateway.queries.limits import list_fair_share_views, list_limit_views
 from warrener_services.gateway.queries.workers import build_worker_views, has_live_leader
@@ -61,7 +62,7 @@ class WaitExplainer:
         This replaces all other reasons, because the recorded states of tasks and workers are then out of date. A paused
         run without attempts needs no scheduler, and a local server keeps none for it.
         """
-        if run.is_finished or (not self.is_after_restore and has_live_leader(self._shard_leases[run.shard], self.now)):
+        if run.is_finished or self.has_scheduler(run.shard):
             return None
         if run.paused_at is not None and not self.tx.runs.is_any_active([run.id]):
             return None
@@ -72,6 +73,15 @@ class WaitExplainer:
             "It cannot advance, because no scheduler is responsible for the run; if this persists, "
             "start one with `warrener up`, or with `warrener serve scheduler` in a distributed installation.",
         )
+
+    def has_scheduler(self, shard: int) -> bool:
+        """Return whether a scheduler is working on a shard."""
+        return not self.is_after_restore and has_live_leader(self._shard_leases[shard], self.now)
+
+    def get_wait(self, shard: int, key: SchedulingKey) -> QueueWait | None:
+        """Return why a ready queue is waiting, if the scheduler that leads its shard has reported that."""
+        demand = self.get_demand(shard)
+        return None if demand is None else demand.waits.get(compute_scheduling_key_digest(key))
 
     def get_demand(self, shard: int) -> SchedulerDemand | None:
         """Return the latest report of the scheduler that leads a shard, or `None` if that has expired."""
@@ -105,7 +115,7 @@ class WaitExplainer:
     @cached_property
     def limits(self) -> Mapping[str, LimitView]:
         """All named limits and their usage, by name."""
-        return {view.name: view for view in list_limit_views(self.tx)}
+        return {view.name: view for view in list_limit_views(self.tx, self.now)}
 
     @cached_property
     def suspensions(self) -> ActiveSuspensions:

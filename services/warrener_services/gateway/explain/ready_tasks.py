@@ -30,7 +30,6 @@ from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.external_jobs import LAUNCH_FUNCTION
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
-from warrener_services.control_plane.db.scheduling_keys import compute_scheduling_key_digest
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
@@ -48,7 +47,7 @@ _MAX_COUNTED_AHEAD = 1_000
 def explain_ready(explainer: WaitExplainer, task: TaskRow) -> Explanation:
     """Explain in one sentence why a ready task has not been dispatched."""
     demand = explainer.get_demand(task.shard)
-    wait = None if demand is None else demand.waits.get(compute_scheduling_key_digest(task.scheduling_key))
+    wait = explainer.get_wait(task.shard, task.scheduling_key)
     if wait is not None:
         cause = _DESCRIBE_BY_REASON[wait.reason](explainer, task, wait)
     elif demand is None:
@@ -61,7 +60,7 @@ def explain_ready(explainer: WaitExplainer, task: TaskRow) -> Explanation:
         cause = Explanation(
             "One of too many kinds of waiting tasks",
             f"its scheduler reports the reasons of only {len(demand.waits):,} kinds of waiting tasks, and has more; "
-            "the page Queues of the web UI shows what the first task of each queue waits for",
+            "the page Queues of the web UI shows the main causes for each queue",
         )
     else:
         return Explanation("Just became ready", "It has just become ready, and the scheduler is looking for a worker.")
@@ -185,11 +184,11 @@ def _describe_no_worker(explainer: WaitExplainer, task: TaskRow, _: QueueWait) -
             "the task starts when the worker has reconnected",
             is_stuck=True,
         )
-    suspended = [worker for worker in workers if worker.suspension]
+    suspended = [worker for worker in workers if worker.suspensions]
     for worker in suspended:
-        if worker.suspension and worker.suspension.scope == "target":
+        if any(drain.scope == "target" for drain in worker.suspensions):
             target = get_queue_target(task.task_queue)
-            text = f"{worker.note}; resume it with `warrener resume target/{target}`"
+            text = f"{worker.note}; resume it with {_format_resume_commands(worker)}"
             return Explanation(f"Target {target} is paused", text, is_stuck=True)
     if up := [worker for worker in workers if worker.state == "up"]:
         return Explanation(
@@ -485,8 +484,12 @@ def _suggest_resume(workers: Sequence[WorkerView]) -> str:
     for worker in workers:
         drain = worker.suspension
         if drain and drain.scope in ("worker", "host") and worker.state in ("draining", "drained"):
-            return f"end the drain with `warrener resume {drain.scope}/{drain.name}`, or "
+            return f"end the drain with {_format_resume_commands(worker)}, or "
     return ""
+
+
+def _format_resume_commands(worker: WorkerView) -> str:
+    return " and ".join(f"`warrener resume {drain.scope}/{drain.name}`" for drain in worker.suspensions)
 
 
 def _suggest_worker_start(task: TaskRow, pools: Sequence[str]) -> str:

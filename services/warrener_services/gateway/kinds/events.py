@@ -62,7 +62,7 @@ async def list_consumers(request: KindRequest, query: NamePageQuery) -> list[Eve
     def read(tx: Transaction) -> list[EventConsumerView]:
         after = _get_topic(replace(request, name=query.after))
         rows = tx.events.consumers.find(MAX_SOURCES, after=after, type=request.kind, project=request.project)
-        return [consumers.build_consumer_view(tx.events, row) for row in rows]
+        return [consumers.build_consumer_view(tx, row) for row in rows]
 
     return await request.gateway.read(read)
 
@@ -71,7 +71,7 @@ async def list_consumers(request: KindRequest, query: NamePageQuery) -> list[Eve
 async def get_consumer(request: KindRequest) -> EventConsumerView:
     """Return a trigger or source with its definition and its event counts. A trigger has the name of its workflow."""
     return await request.gateway.read(
-        lambda tx: consumers.build_consumer_view(tx.events, consumers.get_consumer(tx.events, _get_topic(request)))
+        lambda tx: consumers.build_consumer_view(tx, consumers.get_consumer(tx.events, _get_topic(request)))
     )
 
 

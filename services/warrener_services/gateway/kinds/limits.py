@@ -75,7 +75,7 @@ async def prepare_limits(request: KindRequest, file: Mapping[str, Json]) -> Prep
         for row in rows:
             if _describe_limit(row) != old.get(row.name):
                 journal.tx.limits.set(row)
-        views = list_limit_views(journal.tx)
+        views = list_limit_views(journal.tx, journal.now)
         warnings = {
             view.name: [f"Ready tasks that need more than this: {view.oversized:,}. They wait until it is raised."]
             for view in views
@@ -133,10 +133,7 @@ def _describe_limit(row: LimitRow) -> dict[str, Json]:
 
 
 def _list_visible_limits(tx: Transaction, now: datetime) -> list[LimitView]:
-    rows = [row for row in tx.suspensions.load(now).list_all() if row.scope == "limit"]
-    pauses = {view.name: view for view in build_views(rows, SuspensionView.from_row)}
-    views = filter_limits(tx, list_limit_views(tx))
-    return [view.model_copy(update={"pause": pauses.get(view.name)}) for view in views]
+    return filter_limits(tx, list_limit_views(tx, now))
 
 
 def _get_limit_view(tx: Transaction, request: KindRequest) -> LimitView:

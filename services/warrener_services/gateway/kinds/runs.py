@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from datetime import datetime
 
@@ -25,11 +24,11 @@ from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
 )
-from warrener_services.gateway.queries.runs import build_views, find_latest_run
+from warrener_services.gateway.queries.runs import find_latest_run
 from warrener_services.gateway.runs.changed_inputs import describe_changed_inputs
 from warrener_services.gateway.runs.run_commands import check_run_state, submit_run_command
 from warrener_services.gateway.workflows import deployments
-from warrener_services.gateway.workflows.deployments import build_schedule_view
+from warrener_services.gateway.workflows.deployments import load_schedule_view, load_schedule_views
 
 
 @handles("pause", "run")
@@ -63,15 +62,15 @@ async def pause_schedule(request: KindRequest, fields: PauseRequest) -> Schedule
     """Pause a deployed workflow's schedule, so that it starts no new runs. Its existing runs continue."""
     name = build_schedule_name(request.project, request.name)
     now = request.gateway.clock.now()
-    return build_schedule_view(await request.gateway.write(lambda tx: _pause(tx, name, fields, now)), now)
+    row = await request.gateway.write(lambda tx: _pause(tx, name, fields, now))
+    return await load_schedule_view(request.gateway, row)
 
 
 @handles("resume", "schedule")
 async def resume_schedule(request: KindRequest, _fields: PauseRequest) -> ScheduleView:
     """Resume a paused schedule. Its `misfire` policy determines what happens to the occurrences that it missed."""
     name = build_schedule_name(request.project, request.name)
-    now = request.gateway.clock.now()
-    return build_schedule_view(await request.gateway.write(lambda tx: _resume(tx, name)), now)
+    return await load_schedule_view(request.gateway, await request.gateway.write(lambda tx: _resume(tx, name)))
 
 
 @handles("pause", "schedule-label")
@@ -94,8 +93,7 @@ async def _update_labelled(
 ) -> list[ScheduleView]:
     names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
     rows = await gateway.write(lambda tx: [update(tx, name) for name in names])
-    now = gateway.clock.now()
-    return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
+    return await load_schedule_views(gateway, rows)
 
 
 def _pause(tx: Transaction, name: str, request: PauseRequest, now: datetime) -> ScheduleRow:

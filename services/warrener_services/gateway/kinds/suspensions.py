@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import cast, get_args
 
-from warrener.api.admin import PauseRequest, SuspensionRequest, SuspensionView
+from warrener.api.admin import EndSuspensionRequest, SuspensionRequest, SuspensionView
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.core.errors import InvalidWorkflowError, NotFoundError
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.model.ids import is_valid_name
 from warrener.model.task_kinds import WORKERLESS_KINDS, TaskKind
@@ -20,6 +21,7 @@ from warrener_services.control_plane.db.rows.suspensions import (
     list_worker_suspension_keys,
 )
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
@@ -27,6 +29,7 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.visibility import list_visible_suspensions
+from warrener_services.gateway.queries.workers import build_worker_views
 
 _LIST_COMMANDS = {"target": "admin get targets", "class": "admin get policy", "limit": "admin get limits"}
 
@@ -66,18 +69,42 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
 
 
 @handles("resume", *get_args(SuspensionScope))
-async def end_suspension(request: KindRequest, _fields: PauseRequest) -> SuspensionView:
+async def end_suspension(request: KindRequest, fields: EndSuspensionRequest) -> SuspensionView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
-    known = {f"{row.scope}/{row.name}": row for row in await request.gateway.read(lambda tx: tx.suspensions.list_all())}
     reference = f"{request.kind}/{request.name}"
-    if (row := known.get(reference)) is None:
-        others = [other for other, paused in known.items() if paused.name == request.name]
-        hint = f"; did you mean {others[0]}?" if others else suggest_name(reference, known)
-        raise NotFoundError(
-            f"{format_name(reference)} is not paused; `warrener admin get suspensions` lists the pauses{hint}"
-        )
-    await request.gateway.write(lambda tx: tx.suspensions.delete(row.scope, row.name))
-    return SuspensionView.from_row(row)
+    now = request.gateway.clock.now()
+
+    def write(tx: Transaction) -> SuspensionView:
+        known = {f"{row.scope}/{row.name}": row for row in tx.suspensions.list_all()}
+        if (row := known.get(reference)) is None:
+            if fields.at is not None:
+                return SuspensionView(scope=request.kind, name=request.name, by=fields.by, at=fields.at)
+            others = [other for other, paused in known.items() if paused.name == request.name]
+            hint = f"; did you mean {others[0]}?" if others else suggest_name(reference, known)
+            raise NotFoundError(
+                f"{format_name(reference)} is not paused; `warrener admin get suspensions` lists the pauses{hint}"
+            )
+        if fields.at not in (None, row.at):
+            raise ConflictError(
+                f"{format_name(reference)} has since been paused again {row.format_origin()}; nothing was resumed"
+            )
+        tx.suspensions.delete(row.scope, row.name)
+        return SuspensionView.from_row(row, warning=_describe_remaining_drains(tx, row, now))
+
+    return await request.gateway.write(write)
+
+
+def _describe_remaining_drains(tx: Transaction, ended: SuspensionRow, now: datetime) -> str:
+    """Return a warning if other drains still apply to the workers of a drain that has ended."""
+    if ended.scope not in WORKER_SCOPES:
+        return ""
+    workers = [
+        row for row in tx.workers.list_recent(now) if (ended.scope, ended.name) in list_worker_suspension_keys(row)
+    ]
+    drains = {
+        f"{drain.scope}/{drain.name}" for view in build_worker_views(tx, workers, now) for drain in view.suspensions
+    }
+    return f"still paused: {format_list(sorted(drains))}" if drains else ""
 
 
 async def list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:

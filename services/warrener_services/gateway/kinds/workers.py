@@ -19,8 +19,9 @@ from warrener_services.gateway.queries.workers import add_worker_tasks, build_wo
 async def list_workers(request: KindRequest, query: WorkerQuery) -> Sequence[WorkerView]:
     """List the workers that have sent heartbeats.
 
-    A worker is `silent` if no scheduler has recorded a heartbeat from it for 35 seconds, and `gone` if it has shut down
-    cleanly. Such workers remain listed for an hour. A worker's `note` describes any problem.
+    A worker is `silent` if a scheduler has reported it or its host as lost, or has recorded no heartbeat for 35
+    seconds. It is `gone` if it has shut down cleanly. Such workers remain listed for an hour. A worker's `note`
+    describes any problem.
     """
     return await _read_workers(request.gateway, with_tasks=query.tasks)
 

@@ -37,13 +37,23 @@ _HOUR = timedelta(hours=1)
 _ALERTING_OVERDUE_AFTER = timedelta(minutes=1)
 _LISTED_ATTEMPTS_PER_HOST = 10
 _LISTED_RUNS_PER_FAILURE = 3
+_IDLE_SERVICES = (
+    ServiceHealthView(name="schedulers", is_healthy=True, detail="started when needed"),
+    ServiceHealthView(name="workers", is_healthy=True, detail="started when needed"),
+    ServiceHealthView(name="alerting", is_healthy=True, detail="started when needed"),
+)
 _ITEM_KEY = re.compile(r"\[[^\[\]]*\]")
 _VARIABLE_PART = re.compile(r"\[[^\[\]]*\]|\b[^\W\d]*\d\w*")
 """Item keys, numbers and IDs, in which the errors of runs that failed for the same reason differ."""
 
 
-def build_overview(tx: Transaction, since: datetime, now: datetime, broker_error: str) -> OverviewView:
-    """Build the overview of the installation, with the runs that have failed at or after `since`."""
+def build_overview(
+    tx: Transaction, since: datetime, now: datetime, broker_error: str, *, is_idle: bool = False
+) -> OverviewView:
+    """Build the overview of the installation, with the runs that have failed at or after `since`.
+
+    `is_idle` means that this is a local server, which starts its other services only when a run needs them.
+    """
     failed, cursor = tx.runs.search(RunFilter([RunState.FAILED], since=since, limit=MAX_EXAMINED_FAILURES))
     open_alerts = Counter[str]()
     for kind, severity, number in tx.alerts.count_open():
@@ -52,25 +62,28 @@ def build_overview(tx: Transaction, since: datetime, now: datetime, broker_error
         unfinished=tx.runs.count_unfinished_by_state(),
         failures=_group_failures(build_listed_run_views(tx, failed)),
         has_more_failures=cursor is not None,
+        is_idle=is_idle,
         hourly=[*_iter_hourly_runs(tx, now)][::-1],
         open_alerts=open_alerts,
         dead_letters=tx.diagnostics.count_dead_letters() if current_access.get().caller.is_admin else 0,
         services=[
             ServiceHealthView(name="database", is_healthy=True),
             ServiceHealthView(name="broker", is_healthy=not broker_error, detail=broker_error),
-            _check_schedulers(tx, now),
-            _check_workers(tx, now),
-            _check_alerting(tx, now),
+            *(
+                _IDLE_SERVICES
+                if is_idle
+                else (_check_schedulers(tx, now), _check_workers(tx, now), _check_alerting(tx, now))
+            ),
         ],
     )
 
 
 def _group_failures(runs: Sequence[RunView]) -> list[FailureGroupView]:
-    """Group failed runs, which are given latest first, by workflow, task and error."""
+    """Group failed runs, which are given latest first, by project, workflow, task and error."""
     groups = defaultdict[tuple[str, ...], list[RunView]](list)
     for run in runs:
         task, error = (run.failure.task, run.failure.error) if run.failure else ("", "")
-        groups[run.workflow, _ITEM_KEY.sub("", task), _VARIABLE_PART.sub("#", error)].append(run)
+        groups[run.project, run.workflow, _ITEM_KEY.sub("", task), _VARIABLE_PART.sub("#", error)].append(run)
     return [
         FailureGroupView(
             workflow=group[0].workflow,

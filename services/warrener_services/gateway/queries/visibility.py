@@ -13,6 +13,7 @@ from warrener.api.admin import LimitView
 from warrener.model.users import Role
 from warrener.scheduling.limits import QUOTA_PREFIX
 from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.schedules import build_schedule_name
 from warrener_services.control_plane.db.rows.suspensions import SuspensionRow, list_worker_suspension_keys
 from warrener_services.gateway.permissions import current_access
 
@@ -64,7 +65,8 @@ def list_visible_suspensions(tx: Transaction, now: datetime) -> Sequence[Suspens
             case "worker" | "host":
                 return (row.scope, row.name) in worker_keys
             case "workflow":
-                return bool(tx.monitoring.list_recent_runs(row.name, 1))
+                names = [build_schedule_name(project, row.name) for project in tx.runs.visible_projects or ()]
+                return bool(tx.monitoring.list_recent_runs(row.name, 1) or tx.schedules.load(names))
             case "limit":
                 return row.name in limits
             case _:

@@ -21,6 +21,7 @@ from warrener_services.control_plane.db.rows.suspensions import (
     SuspensionRow,
     list_worker_suspension_keys,
 )
+from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.db.rows.workers import MAX_CACHED_WORKERS, WORKER_TABLE_SHARD, WorkerRow
 from warrener_services.control_plane.rules.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
 from warrener_services.control_plane.runs.worker_matching import get_worker_attributes
@@ -53,15 +54,22 @@ def has_live_leader(shard: ShardLeaseRow, now: datetime) -> bool:
 
 
 def add_worker_tasks(tx: Transaction, workers: Sequence[WorkerView]) -> list[WorkerView]:
-    """Return the views of workers with the visible tasks that occupy their slots."""
-    by_worker = defaultdict[str | None, list[WorkerTaskView]](list)
+    """Return the views of workers with the tasks that occupy their slots. Those of other projects are only counted."""
+    by_worker = defaultdict[str | None, list[TaskRow]](list)
     in_flight = tx.tasks.list_by_workers([worker.name for worker in workers])
-    rows = [row for row in in_flight if tx.tasks.is_visible(row.project)]
-    for row in sorted(rows, key=lambda row: (row.started_at or row.dispatched_at or NEVER, row.ref)):
-        by_worker[row.worker].append(
+    for row in sorted(in_flight, key=lambda row: (row.started_at or row.dispatched_at or NEVER, row.ref)):
+        by_worker[row.worker].append(row)
+
+    def add_tasks(worker: WorkerView) -> WorkerView:
+        tasks = [
             WorkerTaskView.from_row(row, task=row.name, since=row.started_at or row.dispatched_at)
-        )
-    return [worker.model_copy(update={"tasks": by_worker[worker.name]}) for worker in workers]
+            for row in by_worker[worker.name]
+            if tx.tasks.is_visible(row.project)
+        ]
+        hidden = [row.slots for row in by_worker[worker.name] if not tx.tasks.is_visible(row.project)]
+        return worker.model_copy(update={"tasks": tasks, "other_tasks": len(hidden), "other_slots": sum(hidden)})
+
+    return [*map(add_tasks, workers)]
 
 
 def _get_view(worker: WorkerRow, now: datetime) -> WorkerView:
@@ -120,11 +128,12 @@ def _build_restricted_view(
         worker = worker.model_copy(update={"dedicated": [*map(_hide_foreign_selector, worker.dedicated)]})
     if worker.state == "disconnected":
         return worker.model_copy(update={"note": row.target_error})
-    if (drain := suspensions.find_active(keys)) is not None:
+    if drains := [suspensions.active[key] for key in keys if key in suspensions.active]:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
-        note = drain.format_worker_note(_format_drain_end(drain, now))
-        return worker.model_copy(update={"state": state, "note": note, "suspension": SuspensionView.from_row(drain)})
+        note = "; ".join(drain.format_worker_note(_format_drain_end(drain, now)) for drain in drains)
+        views = [*map(SuspensionView.from_row, drains)]
+        return worker.model_copy(update={"state": state, "note": note, "suspension": views[0], "suspensions": views})
     if quarantine is not None and worker.state == "up":
         return _apply_quarantine(worker, quarantine, now)
     if (drain := suspensions.find_planned(keys)) is not None:

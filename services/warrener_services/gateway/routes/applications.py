@@ -44,7 +44,8 @@ from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep,
 from warrener_services.gateway.routes.uploads import attach_param_files
 from warrener_services.gateway.runs.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
 from warrener_services.gateway.storage.run_reader import open_run
-from warrener_services.gateway.workflows.catalog import MAX_WORKFLOWS, parse_param_texts
+from warrener_services.gateway.workflows.catalog import parse_param_texts
+from warrener_services.gateway.workflows.statuses import MAX_WORKFLOWS
 
 router = create_router(tags=["applications"])
 

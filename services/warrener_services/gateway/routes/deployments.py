@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Annotated
 
 from fastapi import Depends, Path, Query
@@ -23,14 +22,14 @@ from warrener.formats.field_types import SanitizeForStorage, UtcDatetime
 from warrener.formats.timezones import MAX_DATETIME
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener_services.control_plane.db.rows.schedules import build_schedule_name
-from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import ActorDep, GatewayDep, ProjectDep, create_router
 from warrener_services.gateway.state.audit import set_audit_workflow
 from warrener_services.gateway.workflows import backfills, deployments
 from warrener_services.gateway.workflows.deployments import (
     build_occurrence_page,
-    build_schedule_view,
     load_schedule_details,
+    load_schedule_view,
+    load_schedule_views,
 )
 
 router = create_router(tags=["deployments"])
@@ -67,15 +66,14 @@ async def list_schedules(
 ) -> list[ScheduleView]:
     """List a project's deployed workflows, ordered by name and starting after the name `after`."""
     rows = await gateway.read(lambda tx: tx.schedules.list_by_project(project, after, limit))
-    now = gateway.clock.now()
-    return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
+    return await load_schedule_views(gateway, rows)
 
 
 @router.get("/deployments/{workflow}", summary="Get a deployed workflow")
 async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageSizeParam = 5) -> ScheduleDetailView:
     """Return a deployed workflow with its next `count` scheduled occurrences."""
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
-    view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
+    view = await load_schedule_view(gateway, row, count)
     definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
     redacted = hide_webhook_paths(definition) if isinstance(definition, dict) else None
     return ScheduleDetailView(
@@ -102,10 +100,8 @@ async def undeploy(name: ScheduleNameDep, by: ActorDep, gateway: GatewayDep) -> 
 
     Its existing runs continue, and its history is kept.
     """
-    now = gateway.clock.now()
-    return build_schedule_view(
-        await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, by)), now
-    )
+    row = await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, by))
+    return await load_schedule_view(gateway, row)
 
 
 @router.post("/deployments/{workflow}/trigger", status_code=202, summary="Start a run now")

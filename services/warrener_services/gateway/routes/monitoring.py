@@ -74,7 +74,10 @@ async def get_overview(gateway: GatewayDep, since: _SinceParam = None) -> Overvi
     """Return the numbers of unfinished and finished runs, the recent failures, and the health of the services."""
     now = gateway.clock.now()
     broker_error = await get_broker_error(gateway)
-    return await gateway.read(lambda tx: build_overview(tx, since or now - _DEFAULT_PERIOD, now, broker_error))
+    start = since or now - _DEFAULT_PERIOD
+    return await gateway.read(
+        lambda tx: build_overview(tx, start, now, broker_error, is_idle=not gateway.has_scheduler)
+    )
 
 
 @router.get("/host-failures", tags=["installation"], summary="List recent failed attempts by host")

@@ -4,7 +4,7 @@ Templates are autoescaped, and an undefined name is an error. All links go throu
 
 Deployments and datasets belong to a project. `url` therefore adds the page's project to their pages and REST routes, so
 that a link or a button never reaches something of the same name in another project. The overview and the lists of
-runs and audit events cover all of the viewer's projects, unless one is selected.
+runs, workflows and audit events cover all of the viewer's projects, unless one is selected.
 
 `can` looks up a route in the permission table, so that a page offers only what its viewer may do. It protects nothing.
 
@@ -31,6 +31,7 @@ from markupsafe import Markup, escape
 from warrener.api.admin import count_used_slots
 from warrener.api.descriptions.audit_log import format_audit_action
 from warrener.api.links import API_PREFIX, build_application_run_path, build_run_path, build_task_path, quote_segment
+from warrener.api.status import format_other_tasks
 from warrener.api.tasks import ReferenceView
 from warrener.formats.durations import format_duration
 from warrener.formats.json_utils import parse_json_object
@@ -98,7 +99,7 @@ _PROJECT_PATHS = (
     f"{API_PREFIX}/deployments",
 )
 """The prefixes of the paths that concern the one project which the query parameter `project` names."""
-_LIST_PATHS = frozenset({"/", "/applications", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
+_LIST_PATHS = frozenset({"/", "/applications", "/runs", "/runs/cancel", "/runs/rerun", "/workflows", "/audit"})
 """The paths that cover all of the viewer's projects unless they get that parameter."""
 _INSTALLATION_PATHS = ("/workers", "/queues", "/limits", "/alerts", "/dead-letters", "/tokens")
 """The prefixes of the pages that ignore that parameter, but pass it on so that the project stays selected."""
@@ -190,12 +191,12 @@ def build_url(path: str, /, **query: Any) -> str:
         **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted. For a path
             that takes it, `project` defaults to the page's project.
     """
-    if path.startswith(_PROJECT_PATHS):
+    if path in _LIST_PATHS:
+        query.setdefault("project", _project.get())
+    elif path.startswith(_PROJECT_PATHS):
         project = query.get("project") or _project.get() or choose_project(_viewer.get())
         # Users have different default projects, so their links always name one.
         query["project"] = None if project == DEFAULT_PROJECT and _viewer.get().is_built_in else project
-    elif path in _LIST_PATHS:
-        query.setdefault("project", _project.get())
     elif _selection.get() and path.startswith(_INSTALLATION_PATHS):
         query["project"] = query.get("project") or _selection.get()
     if not query:  # A table has several such links and icons in each row.
@@ -271,7 +272,8 @@ def _list_navigation(project: str, *, is_shared: bool) -> dict[NavigationItem, s
         return {APPLICATIONS_LINK: build_url(APPLICATIONS_LINK.path, project=project)}
     links = {}
     for item in NAVIGATION + (OPERATOR_NAVIGATION + USER_NAVIGATION if is_shared else ()):
-        selected = project or (choose_project(_viewer.get()) if item.path in _PROJECT_PATHS else None)
+        needs_project = item.path in _PROJECT_PATHS and item.path not in _LIST_PATHS
+        selected = project or (choose_project(viewer) if needs_project else None)
         if is_allowed(_viewer.get(), f"GET {item.path}", selected):
             links[item] = build_url(item.path, project=selected)
     return links
@@ -355,6 +357,7 @@ def get_environment() -> Environment:
         zone_time=formatting.format_zone_time,
         run_duration=formatting.get_run_duration_s,
         used_slots=count_used_slots,
+        other_tasks=format_other_tasks,
         alert_title=formatting.format_alert_title,
     )
     environment.tests.update(

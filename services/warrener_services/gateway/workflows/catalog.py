@@ -1,7 +1,7 @@
 """List and describe workflows, whether they are deployed or have only been run, and start runs of them.
 
 A workflow that was never deployed is known only from its runs, and a new run of it copies the definition of one of
-them. Runs are found by their workflow's name in the projects that the request may see, as in a list of runs.
+them. A workflow belongs to one project, so the runs of another project's workflow with the same name never count.
 """
 
 from __future__ import annotations
@@ -46,10 +46,14 @@ from warrener_services.gateway.explain.runs import add_wait_reasons
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views, find_run, load_run_views
 from warrener_services.gateway.runs.submission_admission import accept_submission
-from warrener_services.gateway.workflows.deployments import build_schedule_view, load_schedule_details, trigger_run
+from warrener_services.gateway.workflows.deployments import (
+    load_schedule_details,
+    load_schedule_view,
+    load_schedule_views,
+    trigger_run,
+)
+from warrener_services.gateway.workflows.statuses import MAX_WORKFLOWS, build_undeployed_status, list_dependents
 
-MAX_WORKFLOWS = 10_000
-"""The maximum number of workflows with runs, and of deployed workflows, that can be listed."""
 _LISTED_RUNS = 20
 _MISSING = object()
 _EXAMINED_RUNS = 100
@@ -95,16 +99,21 @@ async def list_workflows(
     """List the workflows whose names contain `search` and follow `after`. `wait_reason` sets their `active_run`."""
     create_explainer = await gateway.get_explainer_factory() if wait_reason else None
 
-    def read(tx: Transaction) -> tuple[list[WorkflowView], dict[str, ScheduleRow], str | None]:
+    now = gateway.clock.now()
+
+    def read(tx: Transaction) -> tuple[list[WorkflowView], list[ScheduleRow], str | None]:
+        _limit_to_project(tx, project)
         deployed = {row.deployed.workflow: row for row in tx.schedules.list_by_project(project, "", MAX_WORKFLOWS)}
         known = {*deployed, *map(str, tx.monitoring.list_workflow_names(MAX_WORKFLOWS))}
         names = sorted(name for name in known if name > after and search.lower() in name.lower())
         unfinished = tx.monitoring.count_unfinished_by_workflow()
+        suspensions = tx.suspensions.load(now)
 
         def build(name: str) -> WorkflowView:
             recent = tx.monitoring.list_recent_runs(name, _LISTED_RUNS)
             return WorkflowView(
                 name=name,
+                status=build_undeployed_status(suspensions, project, name, now),
                 recent_runs=build_views(recent, lambda run: RecentRunView.from_row(run, task_count=run.tasks)),
                 unfinished=unfinished[name],
             )
@@ -112,17 +121,28 @@ async def list_workflows(
         views = build_views(names[:limit], build)
         if create_explainer is not None and any(view.unfinished for view in views):
             views = _add_active_runs(create_explainer(tx), views)
-        return views, deployed, names[limit - 1] if len(names) > limit else None
+        rows = [deployed[name] for name in names[:limit] if name in deployed]
+        return views, rows, names[limit - 1] if len(names) > limit else None
 
-    (views, deployed, cursor) = await gateway.read(read)
-    now = gateway.clock.now()
+    (views, rows, cursor) = await gateway.read(read)
+    deployments = {view.workflow: view for view in await load_schedule_views(gateway, rows)}
 
     def add_deployment(view: WorkflowView) -> WorkflowView:
-        row = deployed.get(view.name)
-        return view.model_copy(update={"deployment": row and build_schedule_view(row, now)})
+        deployment = deployments.get(view.name)
+        return view.model_copy(update={"deployment": deployment, "status": deployment.status}) if deployment else view
 
-    # Parsing a schedule can take a while, so it must not hold up the database or the event loop.
-    return WorkflowPage(workflows=await asyncio.to_thread(build_views, views, add_deployment), next=cursor)
+    return WorkflowPage(workflows=[*map(add_deployment, views)], next=cursor)
+
+
+async def list_projects(gateway: GatewayContext) -> list[str]:
+    """Return the visible projects that have runs or deployments, sorted by name."""
+    return await gateway.read(lambda tx: sorted({*tx.monitoring.list_run_projects(), *tx.schedules.list_projects()}))
+
+
+def _limit_to_project(tx: Transaction, project: str) -> None:
+    """Hide the workflows of other projects, which may have the same names. An unlimited transaction is faster."""
+    if tx.runs.visible_projects is not None or {*tx.monitoring.list_run_projects()} - {project}:
+        tx.limit_to_projects(frozenset(filter(tx.runs.is_visible, [project])))
 
 
 def _add_active_runs(explainer: WaitExplainer, views: Sequence[WorkflowView]) -> list[WorkflowView]:
@@ -147,10 +167,15 @@ async def describe_workflow(
     if large_definition and definition is None and source.digest is not None:
         definition = await _load_redacted_definition(gateway, source.digest)
     now = gateway.clock.now()
-    deployment = None if source.schedule is None else await _describe_deployment(gateway, source.schedule, now)
+    deployment = None if source.schedule is None else await _describe_deployment(gateway, source.schedule)
+    suspensions, dependents = await gateway.read(
+        lambda tx: (tx.suspensions.load(now), list_dependents(tx, project, name))
+    )
     return WorkflowDetailView(
         name=name,
         description=summary.description if summary else "",
+        status=deployment.status if deployment else build_undeployed_status(suspensions, project, name, now),
+        dependents=dependents,
         deployment=deployment,
         source_run=source.run and source.run.id,
         can_start=summary is not None,
@@ -213,22 +238,23 @@ def check_version(name: str, seen: int, deployed: int | None) -> None:
 def _find_source(tx: Transaction, project: str, name: str, source_run: str | None) -> _WorkflowSource:
     schedule_name = build_schedule_name(project, name)
     schedule = tx.schedules.load([schedule_name]).get(schedule_name)
+    run = None if source_run is None else find_run(tx, source_run)
+    _limit_to_project(tx, project if run is None else run.project)
     recent = tx.monitoring.list_recent_runs(name, _EXAMINED_RUNS)
     if schedule is None and not recent:
         hint = suggest_name(name, tx.monitoring.list_workflow_names(_EXAMINED_RUNS))
         raise NotFoundError(f"no workflow '{format_name(name)}' is deployed in the project {project} or has runs{hint}")
-    if source_run is not None:
-        run = find_run(tx, source_run)
+    if run is not None:
         if run.workflow != name:
             raise ConflictError(f"source_run: run {run.id} belongs to the workflow {run.workflow}, not to {name}")
         return _WorkflowSource(schedule, run, recent)
     if schedule is not None and schedule.deployed.digest is not None:
         return _WorkflowSource(schedule, None, recent)
-    candidates = [run.id for run in recent if run.project == project]
+    candidates = [item.id for item in recent]
     caller = current_access.get().caller
     rows = tx.runs.load(candidates[:1] if caller.is_built_in else candidates)
     # Any submitter can reuse a workflow's name, and must not thereby replace the code that the caller repeats.
-    newest_first = (rows[run] for run in candidates if run in rows)
+    newest_first = (rows[item] for item in candidates if item in rows)
     return _WorkflowSource(schedule, min(newest_first, key=lambda run: run.owner != caller.user, default=None), recent)
 
 
@@ -260,8 +286,8 @@ def _summarize_definition(text: str) -> _DefinitionSummary:
     )
 
 
-async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: datetime) -> ScheduleDetailView:
-    view = await asyncio.to_thread(build_schedule_view, row, now, _UPCOMING_OCCURRENCES)
+async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow) -> ScheduleDetailView:
+    view = await load_schedule_view(gateway, row, _UPCOMING_OCCURRENCES)
     return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
 
 

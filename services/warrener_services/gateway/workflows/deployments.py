@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import islice
 from operator import attrgetter
 from typing import Any
@@ -87,6 +88,7 @@ from warrener_services.gateway.runs.submission_admission import (
 )
 from warrener_services.gateway.submissions.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
+from warrener_services.gateway.workflows.statuses import Deployment, build_deployed_status, load_deployments
 
 _MAX_SUGGESTION_CANDIDATES = 300
 
@@ -203,8 +205,28 @@ _MAX_RECENT_ITEMS = 10
 _OVERDUE_AFTER = timedelta(seconds=10)
 
 
-def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleView:
-    """Build the view of a deployed workflow, including its next `count` occurrences."""
+async def load_schedule_view(gateway: GatewayContext, row: ScheduleRow, count: int = 1) -> ScheduleView:
+    """Return the view of a deployed workflow, including its next `count` occurrences."""
+    now = gateway.clock.now()
+    (deployment,) = await gateway.read(lambda tx: load_deployments(tx, [row], now))
+    return await asyncio.to_thread(_build_view, deployment, now, count, has_scheduler=gateway.has_scheduler)
+
+
+async def load_schedule_views(gateway: GatewayContext, rows: Sequence[ScheduleRow]) -> list[ScheduleView]:
+    """Return the views of deployed workflows, without those whose rows are invalid."""
+    now = gateway.clock.now()
+    deployments = await gateway.read(lambda tx: load_deployments(tx, rows, now))
+    build = partial(_build_view, now=now, count=1, has_scheduler=gateway.has_scheduler)
+    # Parsing a schedule can take a while, so it must not hold up the database or the event loop.
+    return await asyncio.to_thread(build_views, deployments, build)
+
+
+def _build_view(deployment: Deployment, now: datetime, count: int, *, has_scheduler: bool) -> ScheduleView:
+    view = _build_schedule_view(deployment.row, now, count).model_copy(update={"rejection": deployment.rejection or ""})
+    return view.model_copy(update={"status": build_deployed_status(deployment, view, now, has_scheduler=has_scheduler)})
+
+
+def _build_schedule_view(row: ScheduleRow, now: datetime, count: int) -> ScheduleView:
     deployed = row.deployed
     view = ScheduleView(
         workflow=deployed.workflow, project=deployed.project, version=deployed.version, owner=deployed.owner,
@@ -293,7 +315,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     await check_deployment_owner(gateway, version)
     if old is not None and _get_content(old.deployed) == _get_content(version):
         changes = await _restore_upload(gateway, old.deployed, definition, dry_run=request.dry_run)
-        return DeployResponse(**dict(build_schedule_view(old, now, 3)), changes=changes)
+        return DeployResponse(**dict(await load_schedule_view(gateway, old, 3)), changes=changes)
     conflict = ConflictError(
         f"someone else has deployed {definition.name} in the meantime; review that version, then deploy again"
     )
@@ -338,7 +360,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         await gateway.write_journal(write)
     except StoreRejectedError:
         raise conflict from None
-    return DeployResponse(**dict(build_schedule_view(row, now, 3)), changes=lines, warnings=warnings)
+    return DeployResponse(**dict(await load_schedule_view(gateway, row, 3)), changes=lines, warnings=warnings)
 
 
 async def _restore_upload(

@@ -60,7 +60,7 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     page = await fetch("/")
     assert not page.select("#first-steps")
     assert get_link(page, "#finished .row-aside a") == f"/runs/{run.id}?view=timeline"
-    assert get_text(await fetch("/workflows"), "#workflow-hello .fill") == "Not deployed"
+    assert get_text(await fetch("/workflows"), "#workflow-hello .state-cell") == "Not deployed"
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert [row["id"] for row in overview.select("#waiting li")] == [f"run-{limited.id}", f"run-{gated}"]
     assert list_texts(overview, "#waiting .wait-summary") == ["Limit licence is full", "Needs approval"]
     assert not overview.select("#more-runs")
-    assert get_text(await fetch("/workflows"), "#workflow-cad .state") == "Waiting"
+    assert get_text(await fetch("/workflows"), "#workflow-cad .latest-run .state") == "Waiting"
     with monkeypatch.context() as patch:
         patch.setattr(overview_page, "_EXAMINED_RUNS", 1)
         assert "only the 1 newest of 3 active runs" in get_text(await fetch("/"), "#more-runs")
@@ -107,7 +107,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert "cad" in get_text(limit, "#waiters .row-text")
     await wait_until(
         lambda: click(ui_server, overview, "#backlog [data-row-link]"),
-        lambda page: "licence" in get_text(page, ".notice p"),
+        lambda page: "licence" in "".join(list_texts(page, ".status-reason")),
     )
     assert get_text(await fetch("/queues?search=LICEN"), "#limits .capacity") == "1/1"
 

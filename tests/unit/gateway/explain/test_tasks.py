@@ -67,7 +67,7 @@ def get_explanation(
     workers: Any = (),
     description: Any = None,
 ) -> str:
-    explainer: Any = SimpleNamespace(now=NOW, workers=workers, get_demand=lambda _: None)
+    explainer: Any = SimpleNamespace(now=NOW, workers=workers, get_demand=lambda _: None, get_wait=lambda *_: None)
     explanation = explain_task_state(
         explainer,
         row,

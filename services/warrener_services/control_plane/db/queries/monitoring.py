@@ -31,6 +31,7 @@ from sqlalchemy import (
     exists,
     func,
     select,
+    text,
     tuple_,
     type_coerce,
 )
@@ -66,6 +67,7 @@ from warrener_services.control_plane.db.rows.monitoring import (
     NO_RUN_END,
     FailedAttempt,
     FinishedTaskTimes,
+    HiddenTaskCount,
     ReadyTaskCount,
     RecentRun,
     RunCandidate,
@@ -76,7 +78,7 @@ from warrener_services.control_plane.db.rows.monitoring import (
 )
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.schedules import WorkflowDeploymentRow
-from warrener_services.control_plane.db.scheduling_keys import decode_scheduling_key
+from warrener_services.control_plane.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener_services.control_plane.db.tables import (
     IS_CANCELLED,
     IS_CONTINUED,
@@ -86,6 +88,7 @@ from warrener_services.control_plane.db.tables import (
     IS_LINKED,
     IS_READY,
     IS_UNSUCCESSFUL,
+    TASK_SORT_COLUMNS,
     alerts,
     attempts,
     build_creation_key,
@@ -422,6 +425,14 @@ class MonitoringQueries(BaseQueries):
         found = found.union_all(select(following).where(found.c.name.is_not(None)))
         return self._connection.scalars(select(found.c.name).where(found.c.name.is_not(None)).limit(limit)).all()
 
+    def list_run_projects(self) -> Sequence[str]:
+        """Return the visible projects that have runs. It needs one index lookup per project."""
+        project = build_filter_key(runs.c.project)
+        found = select(func.min(project).label("name")).cte("found", recursive=True)
+        following = select(func.min(project)).where(project > found.c.name).scalar_subquery()
+        found = found.union_all(select(following).where(found.c.name.is_not(None)))
+        return [*filter(self.is_visible, self._connection.scalars(select(found).where(found.c.name.is_not(None))))]
+
     def list_recent_runs(self, workflow: str, limit: int) -> Sequence[RecentRun]:
         """Return the newest runs of a workflow, without those that a linked run continues."""
         query = self._filter_visible(_SELECT_RECENT_RUNS, runs.c.project)
@@ -433,6 +444,27 @@ class MonitoringQueries(BaseQueries):
         query = select(*group, func.count(), func.min(tasks.c.ready_at)).where(IS_READY).group_by(*group)
         rows = self._connection.execute(self._filter_visible(query, tasks.c.project))
         return [ReadyTaskCount(shard, decode_scheduling_key(key), *rest) for shard, key, *rest in rows]
+
+    def find_first_ready(self, count: ReadyTaskCount) -> TaskRef | None:
+        """Return the first of the visible tasks that `count_ready` has counted together."""
+        query = select(tasks.c.run, tasks.c.n).order_by(*map(text, TASK_SORT_COLUMNS)).limit(1)
+        query = query.where(
+            IS_READY, tasks.c.shard == count.shard, tasks.c.scheduling_key == encode_scheduling_key(count.key)
+        )
+        return next(iter(self._fetch_all(TaskRef, self._filter_visible(query, tasks.c.project))), None)
+
+    def count_hidden_tasks(self) -> Sequence[HiddenTaskCount]:
+        """Count the tasks that `count_ready` and `count_in_flight` leave out. A pair can occur several times."""
+        if self.visible_projects is None:
+            return []
+        group = tasks.c.project, tasks.c.scheduling_key
+        query = select(*group, func.count()).group_by(tasks.c.shard, *reversed(group))
+        query = query.where(tasks.c.project.not_in(sorted(self.visible_projects)))
+        return [
+            HiddenTaskCount(project, decode_scheduling_key(key), in_flight, number)
+            for in_flight, condition in ((False, IS_READY), (True, IS_IN_FLIGHT))
+            for project, key, number in self._connection.execute(query.where(condition))
+        ]
 
     def count_in_flight(self) -> Sequence[tuple[SchedulingKey, str, int]]:
         """Return the numbers of the tasks in flight by scheduling key and state. A pair can occur several times."""

@@ -302,6 +302,11 @@ class ScheduleQueries(BaseQueries):
         query = _select_schedules(schedules).where(deployed.c.digest.is_not(None))
         return bool(self._connection.scalar(select(query.exists())))
 
+    def list_projects(self) -> set[str]:
+        """Return the visible projects in which a workflow is or was deployed."""
+        names = self._connection.scalars(select(schedules.c.name))
+        return {*filter(self.is_visible, {name.partition("/")[0] for name in names})}
+
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
         """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
         conditions = (

@@ -142,10 +142,13 @@ class ProjectQueries(BaseQueries):
         query = select(project_members).where(member.project == project).order_by(member.kind, member.name)
         return self._fetch_all(ProjectMemberRow, query)
 
-    def get_roles(self, user: UserRow, now: datetime | None) -> dict[str, Role]:
+    def get_roles(
+        self, user: UserRow, now: datetime | None, *, without: ProjectMemberRow | None = None
+    ) -> dict[str, Role]:
         """Return a user's highest role in each project of which the user or one of the user's groups is a member.
 
-        If `now` is `None`, the groups of the last login count even if they have expired.
+        If `now` is `None`, the groups of the last login count even if they have expired. The membership `without` is
+        ignored, which shows what its removal would leave.
         """
         member = project_members.c
         groups = user.groups if now is None or user.groups_expire_at is None or now < user.groups_expire_at else []
@@ -153,6 +156,6 @@ class ProjectQueries(BaseQueries):
         is_group = (member.kind == MemberKind.GROUP) & self._is_in(member.name, groups)
         roles: dict[str, Role] = {}
         for row in self._fetch_all(ProjectMemberRow, select(project_members).where(is_user | is_group)):
-            if Role(row.role).includes(roles.get(row.project, Role.LAUNCHER)):
+            if row != without and Role(row.role).includes(roles.get(row.project, Role.LAUNCHER)):
                 roles[row.project] = Role(row.role)
         return dict(sorted(roles.items()))

@@ -143,6 +143,15 @@ class RecentRun(NamedTuple):
     project: str
 
 
+class HiddenTaskCount(NamedTuple):
+    """The number of the ready or in-flight tasks with one scheduling key, in a project that the caller may not see."""
+
+    project: str
+    key: SchedulingKey
+    in_flight: bool
+    number: int
+
+
 class ReadyTaskCount(NamedTuple):
     """The number of the ready tasks with one scheduling key in one shard, and when the oldest became ready."""
 

@@ -57,10 +57,9 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
         has_more_unfinished=sum(overview.unfinished.values()) > _EXAMINED_RUNS,
         finished=finished,
         deployments=[item.deployment for item in known if item.deployment and item.deployment.state != "removed"],
-        backlog=[queue for queue in await list_queues(KindRequest(gateway)) if queue.ready],
+        backlog=[queue for queue in await list_queues(KindRequest(gateway)) if queue.ready > queue.other_ready],
         alerts=sorted(open_alerts, key=lambda alert: alert.severity.rank)[:_LISTED_ALERTS],
         unfinished_states=_UNFINISHED_STATES,
-        has_scheduler=gateway.has_scheduler,
     )
 
 

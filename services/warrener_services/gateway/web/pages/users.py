@@ -17,6 +17,7 @@ from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.routes.users import list_members
 from warrener_services.gateway.web.rendering import get_selected_project, render
+from warrener_services.gateway.workflows.statuses import list_stopped_by_removal
 
 router = APIRouter()
 
@@ -33,7 +34,8 @@ async def show_projects(request: Request, gateway: GatewayDep) -> Response:
 async def show_members(request: Request, project: ProjectDep, gateway: GatewayDep) -> Response:
     """Show the users and groups that have a role in a project."""
     members = await list_members(project, gateway)
-    return render(request, "members.html", project=project, name=project, members=members)
+    stopped = await gateway.read(lambda tx: list_stopped_by_removal(tx, project))
+    return render(request, "members.html", project=project, name=project, members=members, stopped=stopped)
 
 
 @router.get("/secrets")

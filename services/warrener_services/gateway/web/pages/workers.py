@@ -114,7 +114,18 @@ async def show_worker(request: Request, name: str, gateway: GatewayDep) -> Respo
         worker = await get_worker(KindRequest(gateway, name))
     hosts = (await monitoring.list_host_failures(gateway)).hosts
     failures = next((host for host in hosts if name in host.workers or (worker and host.host == worker.host)), None)
-    return render(request, "worker.html", name=name, worker=worker, failures=failures, page_size=PAGE_SIZE)
+    others = [other for other in await list_workers(KindRequest(gateway), WorkerQuery()) if other.name != name]
+    served = {queue for other in others if other.state == "up" for queue in other.task_queues}
+    return render(
+        request,
+        "worker.html",
+        name=name,
+        worker=worker,
+        failures=failures,
+        page_size=PAGE_SIZE,
+        host_workers=[other.name for other in others if worker and other.host == worker.host and other.state != "gone"],
+        sole_queues=[queue for queue in worker.task_queues if queue not in served] if worker else [],
+    )
 
 
 async def load_worker_page(gateway: GatewayContext, workers: Sequence[WorkerView], offset: int = 0) -> list[WorkerView]:
