@@ -33,7 +33,7 @@ rule all:
     input: "result.txt"
 rule step:
     input: lambda w: f"work/{{w.chain}}{{int(w.stage) - 1}}" if int(w.stage) else []
-    output: "work/{{chain,[ab]}}{{stage}}"
+    output: protected("work/{{chain,[ab]}}{{stage}}")
     params: job="{{chain}}{{stage}}"
     shell:
         '''

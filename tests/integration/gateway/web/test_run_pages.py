@@ -205,7 +205,7 @@ async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: 
     assert page.select("input[name=search]")[0]["value"] == "kept"
 
     files = await fetch(f"/runs/{run}?view=files")
-    assert (await ui_server.http.get(get_link(files, "a[download][href$='rows.csv']"))).text == "rows\n"
+    assert (await ui_server.http.get(get_link(files, "a[aria-label=Download][href$='rows.csv']"))).text == "rows\n"
     await fetch(f"/runs/{run}?view=files&path=../..", status=422)
 
     links = set()
@@ -241,7 +241,7 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     page = await fetch(f"/runs/{run}?view=results")
     assert {"a.txt", "2026-12-30"} < {*list_texts(page, "#result-rows .result")}
     link = get_link(await fetch(build_task_path(run, "file")), "#output h3 a")
-    assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"
+    assert (await ui_server.http.get(get_link(await fetch(link), "#files a.button[href*='/files/']"))).text == "rows\n"
 
 
 @pytest.mark.slow
