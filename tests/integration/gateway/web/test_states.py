@@ -164,6 +164,9 @@ def test_killed_worker_is_silent_as_soon_as_it_has_an_alert(site: SharedInstalla
 def test_resuming_a_worker_says_that_its_host_is_still_drained(site: SharedInstallation) -> None:
     assert "also drains w2, and any worker" in get_texts(site.fetch("root", "/workers/w1"), "#drain")[0]
     site.send("POST", "/workers/w1/pause")
+    assert (
+        "No other worker of its pool is up for call.demo" in get_texts(site.fetch("root", "/workers/w2"), "#drain")[0]
+    )
     site.send("POST", "/hosts/node/pause")
     (form,) = site.fetch("root", "/workers/w1").select("#resume-worker-w1")
     assert form["data-success"] == (

@@ -115,7 +115,8 @@ async def show_worker(request: Request, name: str, gateway: GatewayDep) -> Respo
     hosts = (await monitoring.list_host_failures(gateway)).hosts
     failures = next((host for host in hosts if name in host.workers or (worker and host.host == worker.host)), None)
     others = [other for other in await list_workers(KindRequest(gateway), WorkerQuery()) if other.name != name]
-    served = {queue for other in others if other.state == "up" for queue in other.task_queues}
+    peers = [other for other in others if worker and other.pool == worker.pool and other.state == "up"]
+    served = {queue for peer in peers for queue in peer.task_queues}
     return render(
         request,
         "worker.html",
