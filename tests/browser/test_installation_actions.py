@@ -105,6 +105,16 @@ async def test_drain_and_resume_a_worker_and_its_host(page: Page, ui_server: UiS
         assert await read(ui_server, "/suspensions") == []
 
 
+async def test_resumed_worker_says_that_its_host_is_still_drained(page: Page, ui_server: UiServer):
+    worker = (await wait_until(ui_server.client.list_workers))[0]
+    await ui_server.client.pause(f"worker/{worker.name}")
+    await ui_server.client.pause(f"host/{worker.host}")
+    await page.goto(f"workers/{worker.name}")
+    await press(page, "Resume the worker")
+    await expect(page.get_by_role("status").filter(has_text="the host must be resumed too")).to_be_visible()
+    await expect(page.locator(".page-header .button")).to_have_text(["Resume the host"])
+
+
 @pytest.fixture
 def reported_host(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the workers report a host name that the settings would not allow, as a hostile worker could."""

@@ -155,7 +155,7 @@ MATRIX = [
         "GET ~/runs?wait_reason=true&progress=true", "GET ~/runs?tag=common", "GET ~/runs?workflow=nightly",
         "GET ~/runs?state=failed", "GET ~/runs?owner=outsider", "GET ~/runs?since=2000-01-01T00:00:00Z",
         "GET ~/tasks?state=running&state=ready&state=failed", "GET ~/stats", "GET ~/stats?workflow=nightly",
-        "GET ~/overview", "GET /runs"),
+        "GET ~/overview", "GET /runs", "GET /workflows"),
     *expect("submitter list", "401 401 404 404 404 403 403 200 200 200 200", "GET /runs/cancel", "GET /runs/rerun"),
     *expect("maintainer list", "401 401 404 404 404 403 403 403 403 200 200",
         "GET ~/audit-events?limit=1000", "GET ~/usage?since=2020-01-01T00:00:00Z", "GET /audit"),
@@ -169,7 +169,7 @@ MATRIX = [
         "GET ~/subscriptions/nightly",
         "GET ~/subscriptions", "GET ~/subscriptions/nightly/events", "STREAM ~/subscriptions/nightly/stream",
         "GET ~/projects/lab/members", "GET ~/secrets", "GET /secrets",
-        "GET /workflows", "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
+        "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
         "GET /datasets/nightly", "GET /members"),
     *expect("submitter project", "401 401 404 404 404 403 403 200 200 200 200",
         "GET ~/uploads/directory?path=/data", ("POST ~/uploads/state-key", {"key": "0" * 64}),
@@ -368,10 +368,8 @@ async def test_no_response_shows_another_project(site: TwoProjects, case: Case) 
             (path, [MARKER, OTHER_MARKER])
             for path in ("runs?tag=common", "tasks", "stats", "overview", "host-failures")
         ),
-        *(
-            (path, [MARKER, OTHER_MARKER])
-            for path in ("workflows?limit=1000", "limits", "limits/shared", "suspensions")
-        ),
+        *((path, [MARKER, OTHER_MARKER]) for path in ("limits", "limits/shared", "suspensions")),
+        (f"workflows?limit=1000&project={OTHER_PROJECT}", [OTHER_MARKER]),
         *((path, [MARKER, OTHER_MARKER, ADMIN_MARKER]) for path in ("alerts", "workers?tasks=true")),
         *((path, [OTHER_MARKER]) for path in ("targets", "queues", "runs/$waiting_run/explanation")),
     ],

@@ -121,7 +121,7 @@ class ScheduleApi(UploadApi):
         """Return a page of the workflows that are deployed or have runs, with their schedules and latest runs.
 
         Args:
-            project: The project of the deployments, if it is not the default project.
+            project: The project, if it is not the default project.
             search: List only the workflows whose name contains this text, in any case.
             after: The `next` value of the previous page.
             limit: The maximum number of workflows.

@@ -40,12 +40,13 @@ def iter_pause_obstacles(
         return
     subject = f"The {pause.scope} {pause.name}"
     end = "" if pause.ends_at is None else f" until {format_time(pause.ends_at, now)}"
+    origin = pause.format_origin().removesuffix(".")
     if pause.is_planned(now):
         start = format_time(pause.begins_at or pause.at, now)
-        yield Obstacle(f"{subject} will be paused from {start}{end} {pause.format_origin()}.")
+        yield Obstacle(f"{subject} will be paused from {start}{end} {origin}.")
     else:
         yield Obstacle(
-            f"{subject} is paused{end} {pause.format_origin()}. "
+            f"{subject} is paused{end} {origin}. "
             f"Its tasks do not start; resume it with `warrener resume {pause.scope}/{pause.name}`.",
             label,
         )

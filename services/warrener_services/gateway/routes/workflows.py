@@ -34,7 +34,7 @@ async def list_workflows(
     *,
     wait_reason: Annotated[bool, Query(description="Whether to set each workflow's `active_run`.")] = False,
 ) -> WorkflowPage:
-    """List the workflows that are deployed in a project or have runs, by name, with their schedules and latest runs."""
+    """List a project's workflows that are deployed or have runs, by name, with their schedules and latest runs."""
     return await catalog.list_workflows(gateway, project, search, after, limit, wait_reason=wait_reason)
 
 

@@ -115,7 +115,8 @@ def _iter_schedule_obstacles(view: ScheduleView, now: datetime, *, has_scheduler
         reason = "The stored schedule cannot be read, so it starts no runs. Deploy the workflow again."
         yield Obstacle(reason, "Damaged", "error")
     elif view.paused_at is not None:
-        yield Obstacle(f"The schedule is paused by {view.pause_reason}.", "Paused")
+        origin = view.pause_reason.removesuffix(".")
+        yield Obstacle(f"The schedule was paused at {format_time(view.paused_at, now)} by {origin}.", "Paused")
     elif view.state == "active" and not has_scheduler:
         reason = "No scheduler is running, so the schedule starts no runs. `warrener up` starts one."
         yield Obstacle(reason, "Schedule inactive", "neutral")

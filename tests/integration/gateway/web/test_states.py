@@ -202,7 +202,7 @@ def test_idle_local_server_is_ready_and_its_schedules_are_inactive(
 
 PAUSABLE = {
     "workflows/train": "The workflow train is paused",
-    "schedules/train": "The schedule is paused",
+    "schedules/train": "The schedule was paused",
     "triggers/train": "The trigger is paused",
     "owners/sam": "The owner sam is paused",
     "projects/north": "The project north is paused",
