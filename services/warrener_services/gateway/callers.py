@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
+from base64 import b32encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidWorkflowError
-from warrener.model.ids import DEFAULT_PROJECT, is_valid_name
+from warrener.formats.field_types import validate_email_address
+from warrener.model.ids import DEFAULT_PROJECT, is_valid_name, sanitize_name
 from warrener.model.users import BUILT_IN_USER, OWNER_SEPARATOR, USER_HEADER, Role
+
+_MAX_NAME_CHARS = 64
+_DIGEST_CHARS = 26
+"""These are 130 bits in Base32, so nobody can find a second address for a name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +58,11 @@ class ApiCaller:
         fallback = DEFAULT_PROJECT if self.is_admin else ""
         return self.selected_project or self.limited_to or self.default_project or fallback
 
+    @property
+    def has_only_applications(self) -> bool:
+        """Whether the caller is nowhere more than a launcher, and so is told nothing about commands or workflows."""
+        return not self.is_admin and all(role is Role.LAUNCHER for role in self.roles.values())
+
     def get_role(self, project: str) -> Role | None:
         """Return the caller's role in a project, or `None` if the caller must not see the project."""
         return Role.ADMIN if self.is_admin else self.roles.get(project)
@@ -81,7 +93,8 @@ class ApiCaller:
     def act_for(self, name: str) -> ApiCaller:
         """Return one of a service account's own users, who is a launcher in each of the account's projects.
 
-        The user always gets the account's name as a prefix, even if the account can impersonate.
+        The user always gets the account's name as a prefix, even if the account can impersonate. `name` may be an
+        email address.
 
         Raises:
             ForbiddenError: If the caller is not a service account.
@@ -89,14 +102,9 @@ class ApiCaller:
         """
         if not self.is_service_account:
             raise ForbiddenError(f"only a service account can send the header {USER_HEADER}; omit it")
-        user = self.user + OWNER_SEPARATOR + name
-        if not (name[:1].isalnum() and is_valid_name(user)):
-            raise InvalidRequestError(
-                f"{USER_HEADER}: use a-z, 0-9, _ and -, and at most 64 characters together with "
-                f"the prefix {self.user}{OWNER_SEPARATOR}"
-            )
+        build_name = _build_name_for_address if "@" in name else _build_plain_name
         return ApiCaller(
-            user,
+            build_name(self.user + OWNER_SEPARATOR, name),
             roles=dict.fromkeys(self.roles, Role.LAUNCHER),
             limited_to=self.limited_to,
             selected_project=self.selected_project,
@@ -129,6 +137,34 @@ class ApiCaller:
                 [f"owner: {owner} is not a valid name of up to 64 characters; use a shorter one"]
             )
         return owner
+
+
+def _build_plain_name(prefix: str, name: str) -> str:
+    if not (name[:1].isalnum() and is_valid_name(prefix + name)):
+        raise InvalidRequestError(
+            f"{USER_HEADER}: send an email address, or use a-z, 0-9, _ and -, and at most {_MAX_NAME_CHARS} characters "
+            f"together with the prefix {prefix}"
+        )
+    return prefix + name
+
+
+def _build_name_for_address(prefix: str, address: str) -> str:
+    """Return a name such as `portal--_ada-example-org-DIGEST`, which no other address and no plain name can have.
+
+    The digest is that of the exact address, because a mail server may distinguish capitals. No plain name starts
+    with `_`.
+    """
+    try:
+        validate_email_address(address)
+    except ValueError as error:
+        raise InvalidRequestError(f"{USER_HEADER}: {error}") from None
+    digest = b32encode(hashlib.sha256(address.encode()).digest()).decode().lower()[:_DIGEST_CHARS]
+    room = _MAX_NAME_CHARS - len(f"{prefix}_-{digest}")
+    if room < 0:
+        raise InvalidRequestError(
+            f"{USER_HEADER}: for email addresses, the service account's name must be shorter by {-room} characters"
+        )
+    return f"{prefix}_{sanitize_name(address, '')[:room]}-{digest}"
 
 
 BUILT_IN_ADMIN = ApiCaller(BUILT_IN_USER, is_admin=True)
