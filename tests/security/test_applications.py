@@ -85,6 +85,8 @@ from warrener import task, workflow
 
 @task(outputs="out.txt")
 def copy(source: Path, label: str) -> None:
+    if label == "wrong":
+        raise ValueError("the column `dose` is empty")
     Path("out.txt").write_text(label + source.read_text())
 
 @workflow(application={"title": "Python", "params": ["sheet", "label"], "attachments": "Files"}, publish="out.txt")
@@ -281,7 +283,7 @@ async def test_page_says_that_a_successful_run_has_no_results(gateway: Gateway) 
     [
         (
             "sample,file,folder,note\na,b.txt,x,x",
-            "sheet.csv:2: the file b.txt was not uploaded; start another run, and upload it too",
+            "sheet.csv:2: the file b.txt was not uploaded; add it, or correct its name",
         ),
         (
             "name,file,folder,note\na,a.txt,x,x",
@@ -335,6 +337,8 @@ async def test_python_application_takes_a_path_only_as_an_upload(gateway: Gatewa
     assert (await gateway.run("eve", "python", {"params": {"label": "my "}, **files}))["contents"] == {
         "out.txt": "my data"
     }
+    failed = await gateway.run("eve", "python", {"params": {"label": "wrong"}, **files})
+    assert failed["errors"] == ["copy: ValueError: the column `dose` is empty"]
     assert (await gateway.run("eve", "python", {"params": {"label": "/etc/passwd"}, **files}))["state"] == "rejected"
     assert (await gateway.run("eve", "python", {"params": {"sheet": "/etc/passwd"}}))["state"] == "rejected"
 

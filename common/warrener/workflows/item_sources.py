@@ -271,7 +271,7 @@ def _check_table_inputs(
         name, origin = next(iter(missing.items()))
         others = f"; also missing: {format_names([*missing][1:])}" if len(missing) > 1 else ""
         if is_user_table(origin):
-            message = f"the file {name} was not uploaded; start another run, and upload it too"
+            message = f"the file {name} was not uploaded; add it, or correct its name"
         else:
             hint = suggest_path(base, name) if base else "; upload it too, with --dir" * bool(upload)
             message = f"{name} does not exist, and no upstream task has written it{hint}"

@@ -49,7 +49,9 @@ _RUN_KINDS = (*_DEADLINE_KINDS, *TASK_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertK
 def add_run_reports(
     tx: Transaction, changes: Sequence[IncidentChange], *, is_trusted: bool, ui_url: str
 ) -> tuple[list[IncidentChange], dict[Alert, list[str]]]:
-    """Add a report to each change that concerns a run, and drop the notices that an interrupted run has ended.
+    """Add a report to each change that concerns a run, and drop those that nobody should be told of.
+
+    These are the end of an interrupted run, and the tasks that fail because of the input of an application's user.
 
     Args:
         tx: The transaction.
@@ -74,6 +76,8 @@ def add_run_reports(
             reported.append(replace(change, report=_find_affected(tx, alert, ui_url)) if is_outage else change)
             continue
         if alert.kind in OWNER_ALERT_KINDS and _was_interrupted(tx, run, change.row):
+            continue
+        if run.is_application and alert.kind == AlertKind.TASK_FAILED and _may_be_input_mistake(tx, run):
             continue
         alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
         alert = _add_failure_count(tx, run, replace(change.row, alert=alert))
@@ -144,13 +148,17 @@ def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
     return reasons[-1:] == [INTERRUPTED]
 
 
+def _may_be_input_mistake(tx: Transaction, run: RunRow) -> bool:
+    failure = tx.monitoring.find_failure(run.id)
+    return failure is not None and failure.may_be_input_mistake
+
+
 def _build_user_notice(tx: Transaction, run: RunRow, alert: Alert, address: str, ui_url: str) -> UserNotice:
     definition = parse_json_object(tx.runs.get_definition(run.digest) or "{}")
     title = to_single_line(definition.get(APPLICATION_FIELD, {}).get("title", run.workflow), MAX_LINE_LENGTH)
     url = _build_results_url(run, ui_url)
     if alert.kind == AlertKind.RUN_FAILED:
-        failure = tx.monitoring.find_failure(run.id)
-        return UserNotice(address, title, RunState.FAILED, failure.describe_for_user() if failure else "", url)
+        return UserNotice(address, title, RunState.FAILED, "\n".join(tx.monitoring.describe_failures(run.id)), url)
     state = RunState.CANCELLED if run.state == RunState.CANCELLED else RunState.SUCCEEDED
     return UserNotice(address, title, state, "", url)
 

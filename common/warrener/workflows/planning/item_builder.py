@@ -201,6 +201,7 @@ class _ItemBuilder:
         self._compared = _list_compared(self._fields.get("when") or spec.get("when"))
         self._own_columns: set[str] = set()
         self._edges = 0
+        self._mistakes: dict[str, None] = {}
         self._has_unknown_items = False
         self._selector = ItemSelector(**self._fields["selection"]) if "selection" in self._fields else None
 
@@ -232,7 +233,17 @@ class _ItemBuilder:
                 items.append(self._complete(group))
             yield
         yield from self._check_outputs(items)
+        if self._mistakes:
+            raise TemplateError("; ".join(self._mistakes))
         return (yield from self._name_items(items)) if items and not items[0].key else items
+
+    def _report(self, item: MapItem, error: TemplateError) -> None:
+        """Raise an error, or collect it if it is in the sheet of an application's user, who should learn of all."""
+        if not is_user_table(item.origin):
+            raise error
+        self._mistakes[str(error)] = None
+        if len(self._mistakes) >= _MAX_MISTAKES:
+            raise TemplateError("; ".join([*self._mistakes, "later rows were not checked"]))
 
     # ── The rows ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -392,7 +403,8 @@ class _ItemBuilder:
         for name in columns.intersection(self._fields.get("wildcards", ())) & first.variables.keys():
             raise _build_error(header, f"{name} is a column, so write {{{{ {name} }}}} in outputs, and not {{{name}}}")
         has_all_sources = all(source.rows for source in sources)  # Otherwise, not all columns are known.
-        for name in (*self._keys, *self._fields.get("uses", ())) if has_all_sources and not self._is_partial else ():
+        needed = (*self._keys, *self._fields.get("uses", ()))
+        for name in needed if has_all_sources and not self._is_partial else ():
             if name not in columns:
                 known = ", ".join(
                     map(format_name, (self._table.columns if self._table else sorted(columns - {"item"}))[:30])
@@ -404,7 +416,9 @@ class _ItemBuilder:
                 )
                 if is_user_table(origin):
                     advice = found if self._table else "the first line must name the columns"
-                    raise _build_error(header, f"the column {name} is missing; {advice}")
+                    missing = [*dict.fromkeys(one for one in needed if one not in columns)]
+                    subject = f"columns {' and '.join(missing)} are" if missing[1:] else f"column {name} is"
+                    raise _build_error(header, f"the {subject} missing; {advice}")
                 hint = suggest_name(name, columns) or f"; {found}"
                 if self._upstream:
                     hint += (
@@ -648,12 +662,17 @@ class _ItemBuilder:
         for column in path.names:
             cell = variables.get(column)
             if isinstance(cell, str) and cell != UNKNOWN and (problem := _check_cell(cell, is_input=is_input)):
-                raise _build_error(item, f"the cell {column}, {cell[:100]!r}, {problem}, and {path.text} uses it")
+                use = "" if is_user_table(item.origin) else f", and {path.text} uses it"
+                self._report(item, _build_error(item, f"the cell {column}, {cell[:100]!r}, {problem}{use}"))
+                return []
         for name in () if is_input else names:
             if not is_inner_path(name):
-                raise _build_error(item, f"the output {name[:200]} would be outside the run; correct the row")
+                message = f"the output {name[:200]} would be outside the run; correct the row"
+                self._report(item, _build_error(item, message))
+                return []
         if not names and is_input and not self._has_other_file(path, variables):
-            raise _build_error(item, f"the cell {path.names[-1]} is empty, but the task needs it as an input")
+            message = f"the cell {path.names[-1]} is empty, but the task needs it as an input"
+            self._report(item, _build_error(item, message))
         return names
 
     def _has_other_file(self, path: ItemPath, variables: Mapping[str, Json]) -> bool:
@@ -741,7 +760,7 @@ class _ItemBuilder:
                     others.append(owners.get(parent, item))
                 for other in others:
                     if other is not item and (item.origin or other.variables != item.variables):
-                        raise self._build_conflict_error(item, other, path)
+                        self._report(item, self._build_conflict_error(item, other, path))
             yield
 
     def _build_conflict_error(self, item: MapItem, other: MapItem, path: str) -> TemplateError:
@@ -833,6 +852,7 @@ def _suggest_files(pattern: str) -> str:
     return ", ".join(dump_json(pattern[:200].replace("*", number)) for number in "12")
 
 
+_MAX_MISTAKES = 10
 _RENAMED_PATTERN = re.compile(r"^\W|[^\w .+()-]")
 """The characters that the name of an upload cannot have, and that the form replaces."""
 

@@ -112,6 +112,7 @@ _MICROSECOND = timedelta(microseconds=1)
 _INDEXED_RUN_STATES = {RunState.FAILED: IS_FAILED, RunState.CANCELLED: IS_CANCELLED}
 MAX_COUNTED_TASKS = 300
 """The default for the number of tasks up to which the progress of a run is counted task by task."""
+_MAX_DESCRIBED_FAILURES = 20
 _MESSAGE_END_CHARS = 600
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
@@ -362,6 +363,19 @@ class MonitoringQueries(BaseQueries):
         for task in first:
             found[task.run] = RunFailure(str(task.name), str(task.cause or task.state), str(task.message or ""))
         return found
+
+    def describe_failures(self, run: RunId) -> list[str]:
+        """Return a line for each failure that counts against a run, so that an application's user can correct all."""
+        query = select(*tasks.c["n", "parent", "name", "state", "cause", "message"])
+        query = query.where(tasks.c.run == run, HAS_FAILED).order_by(tasks.c.n + 0).limit(_MAX_DESCRIBED_FAILURES + 1)
+        top_level = self._connection.execute(query.where(*_build_top_level_conditions())).all()
+        items = self._connection.execute(query.where(*_build_item_conditions())).all()
+        maps = {item.parent for item in items}
+        rows = [row for row in (*top_level, *items) if row.n not in maps]
+        failures = [RunFailure(str(row.name), str(row.cause or row.state), str(row.message or "")) for row in rows]
+        lines = [*dict.fromkeys(one.describe_for_user() for one in failures or self._find_rejections([run]).values())]
+        is_partial = len(rows) > _MAX_DESCRIBED_FAILURES
+        return [*lines[:_MAX_DESCRIBED_FAILURES], "Further steps have failed too."] if is_partial else lines
 
     def _find_rejections(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
         """Return why each of these runs could not be planned, for those that could not."""
@@ -668,16 +682,25 @@ def _build_select_progress(dialect: str) -> tuple[Executable, SqlRowListParamete
 def _build_select_first_failures(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     """Return a query for each bound run, with the numbers of its first failed task and its first failed map item."""
     bound = build_text_parameter(dialect)
-    parent = tasks.alias("map_task")
     # The sums keep the database from reading the tasks of the run, or of all runs, in this order until one matches.
     order = type_coerce(tasks.c.finished_at, BigInteger) + 0, tasks.c.n + 0
     failed = select(tasks.c.n).where(tasks.c.run == bound.table.c.text, HAS_FAILED).order_by(*order).limit(1)
-    top_level = failed.where(tasks.c.parent.is_(None), tasks.c.excused.is_not(True))
-    # A map fails because of its items. The failed items of the other maps were tolerated.
+    top_level = failed.where(*_build_top_level_conditions())
+    item = failed.where(*_build_item_conditions())
+    return select(bound.table.c.text, top_level.scalar_subquery(), item.scalar_subquery()), bound
+
+
+def _build_top_level_conditions() -> list[ColumnElement[bool]]:
+    """Return the conditions under which a failed task outside of maps counts against its run."""
+    return [tasks.c.parent.is_(None), tasks.c.excused.is_not(True)]
+
+
+def _build_item_conditions() -> list[ColumnElement[Any]]:
+    """Return the conditions under which a failed item counts against its run. Those of other maps were tolerated."""
+    parent = tasks.alias("map_task")
     has_map_failed = parent.c.state.in_(sorted(COUNTS_AS_FAILED)) & parent.c.excused.is_not(True)
     of_map = select(has_map_failed).where(parent.c.run == tasks.c.run, parent.c.n == tasks.c.parent).correlate(tasks)
-    item = failed.where(of_map.scalar_subquery(), ~IS_REPLACED, ~IS_FILE_REQUEST)
-    return select(bound.table.c.text, top_level.scalar_subquery(), item.scalar_subquery()), bound
+    return [of_map.scalar_subquery(), ~IS_REPLACED, ~IS_FILE_REQUEST]
 
 
 @lru_cache

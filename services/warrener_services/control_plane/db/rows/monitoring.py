@@ -10,9 +10,11 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause
 from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.formats.control_characters import strip_control_characters
+from warrener.formats.end_user_messages import ASK_FOR_HELP, remove_developer_advice
 from warrener.formats.redaction import redact_secrets
 from warrener.model.alerts import MAX_LINE_LENGTH, to_single_line
 from warrener.model.ids import RunId
+from warrener.model.task_kinds import PUBLISH_TASK_NAME
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -20,6 +22,19 @@ NO_RUN_END = _EPOCH
 """A time before the end of every run."""
 _MAX_USER_ERROR_LENGTH = 2_000
 """An application's user cannot read the log, so one line must have room for all mistakes of an upload."""
+_INPUT_CAUSES = frozenset(
+    {FailureCause.EXIT, FailureCause.ERROR, FailureCause.TEMPLATE, FailureCause.BEFORE, FailureCause.AFTER}
+)
+"""The causes with which an application's own code, or Warrener's checks of a sheet, reject a user's input."""
+_USER_TEXTS: dict[str, str] = {
+    FailureCause.OOM: f"it needed more memory than it may use; try less data, or {ASK_FOR_HELP}",
+    FailureCause.TIMEOUT: f"it took longer than it may; try less data, or {ASK_FOR_HELP}",
+}
+_SERVER_FAULT = f"the server could not run this, which is not your mistake; try again later, or {ASK_FOR_HELP}"
+_FIELD_PATTERN = re.compile(r"\Atask '[^']*', [^ :]+: ")
+"""Matches where in its definition a template has failed, as in `task 'fit', when: `."""
+_FILTER_PATTERN = re.compile(r"\Athe filter '\w+' needs ")
+_EXCEPTION_PATTERN = re.compile(r"(?:\w+\.)*[A-Z]\w*: ")
 _MICROSECOND = timedelta(microseconds=1)
 _CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})(?:-([0-9]{1,17}))?")
 
@@ -100,13 +115,26 @@ class RunFailure:
         """The error in one line."""
         return summarize_error(self.cause, self.message)
 
+    @property
+    def may_be_input_mistake(self) -> bool:
+        """Whether the input of an application's user can explain the failure, as opposed to the installation."""
+        is_result_missing = self.task == PUBLISH_TASK_NAME and self.message.startswith("the result ")
+        return self.cause in _INPUT_CAUSES or is_result_missing
+
     def describe_for_user(self) -> str:
         """Return the task and the error in one line for an application's user, without secrets or internal names."""
         task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
-        message = self.message.removeprefix(f"task '{task}', for_each: ")
-        error = summarize_error(self.cause, redact_secrets(strip_control_characters(message)), _MAX_USER_ERROR_LENGTH)
-        text = ": ".join(filter(None, (to_single_line(task, MAX_LINE_LENGTH), error)))
-        return text.replace(f"{LAUNCH_FILES_DIR}/", "")
+        shown = "" if task == PUBLISH_TASK_NAME else to_single_line(task, MAX_LINE_LENGTH)
+        return ": ".join(filter(None, (shown, self._explain_to_user()))).replace(f"{LAUNCH_FILES_DIR}/", "")
+
+    def _explain_to_user(self) -> str:
+        if not (self.may_be_input_mistake or self.cause == FailureCause.STAGE):
+            return _USER_TEXTS.get(self.cause, _SERVER_FAULT)
+        message = _FIELD_PATTERN.sub("", redact_secrets(strip_control_characters(self.message)))
+        message = _FILTER_PATTERN.sub("expected ", message)
+        error = summarize_error(self.cause, message, _MAX_USER_ERROR_LENGTH)
+        is_from_application = self.cause == FailureCause.EXIT or _EXCEPTION_PATTERN.match(error)
+        return error if is_from_application else remove_developer_advice(error)
 
 
 def summarize_error(cause: str, message: str, max_length: int = MAX_LINE_LENGTH) -> str:
