@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import Any
@@ -74,7 +73,9 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     await page.keyboard.press("Enter")
     await page.get_by_role("button", name="Continue").click()
     advice = await page.get_by_text("grace-hopper already exists").inner_text()
-    await asyncio.to_thread(admin.check_output, *shlex.split(advice.partition("run: warrener ")[2]))
+    issuer, subject = advice.partition("link it: issuer ")[2].split(", subject ")
+    link = ("admin", "users", "update", "grace-hopper", "--oidc-issuer", issuer, "--oidc-subject", subject)
+    await asyncio.to_thread(admin.check_output, *link)
     await page.get_by_role("link", name="Try again").click()
     await page.get_by_role("button", name="Continue").click()
     await page.wait_for_url(f"{url}/runs?state=failed")

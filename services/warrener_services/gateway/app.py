@@ -30,6 +30,7 @@ from warrener.api.runs import ChoiceView, PollResultsRequest, RunResult
 from warrener.core.errors import ChoiceRequiredError, InvalidSettingsError, WarrenerError
 from warrener.formats.json_utils import parse_json_object
 from warrener.plugins import PluginError, PluginGroup
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext, LocalServer
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import (
@@ -62,6 +63,7 @@ from warrener_services.gateway.permissions import (
 from warrener_services.gateway.request_errors import (
     NO_SUCH_ENDPOINT,
     OPENAPI_PATH,
+    adapt_problems,
     build_request_error,
     describe_error,
     parse_body,
@@ -360,16 +362,18 @@ def _build_problem_response(
     return JSONResponse({"problems": list(problems)}, status, headers=headers)
 
 
-def build_error_response(error: Exception, path: str) -> JSONResponse:
-    """Build the HTTP response for an exception."""
+def build_error_response(error: Exception, path: str, viewer: ApiCaller | None = None) -> JSONResponse:
+    """Build the HTTP response for an exception. `viewer` is the caller if a page will show the response."""
     if isinstance(error, ChoiceRequiredError):
         choices = [choice._asdict() for choice in error.choices]
         return JSONResponse({"problems": [str(error)], "cause": error.cause, "choices": choices}, 409)
-    return _build_problem_response(*describe_error(error, path))
+    status, problems, headers = describe_error(error, path)
+    return _build_problem_response(status, adapt_problems(problems, viewer), headers)
 
 
 async def _handle_error(request: Request, error: Exception) -> JSONResponse:
-    return build_error_response(error, request.url.path)
+    viewer = request.scope.get(CALLER_SCOPE_KEY) if request.scope.get(SESSION_SCOPE_KEY) else None
+    return build_error_response(error, request.url.path, viewer)
 
 
 async def _handle_validation_error(request: Request, error: Exception) -> JSONResponse:

@@ -20,7 +20,9 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
+from warrener.formats.end_user_messages import remove_developer_advice
 from warrener.formats.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
+from warrener_services.gateway.callers import ApiCaller
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -80,6 +82,11 @@ def describe_error(error: Exception, path: str) -> ErrorDescription:
         case _:
             log.error("unhandled error in request", path=path, exc_info=error)
             return ErrorDescription(500, [INTERNAL_ERROR])
+
+
+def adapt_problems(problems: Sequence[str], caller: ApiCaller | None) -> Sequence[str]:
+    """Return problems as a browser shows them to a caller, who may know nothing but applications."""
+    return [*map(remove_developer_advice, problems)] if caller and caller.has_only_applications else problems
 
 
 def parse_body(model: type[M], body: bytes) -> M:

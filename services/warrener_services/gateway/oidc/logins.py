@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import re
 import secrets
-import shlex
 from datetime import datetime, timedelta
 
 import structlog
@@ -144,18 +143,17 @@ def record_login(tx: Transaction, identity: Identity, now: datetime, lifetime: t
 def _create_user(tx: Transaction, identity: Identity, now: datetime) -> UserRow:
     # No character is dropped. Otherwise, `_ada` or `adä` could get a name that is meant for somebody else.
     name = re.sub(r"[^A-Za-z0-9_]", "-", identity.name).lower()
-    options = shlex.join(["--oidc-issuer", identity.issuer, "--oidc-subject", identity.subject])
+    details = f"issuer {identity.issuer}, subject {identity.subject}"
     if not is_user_name(name):
         raise LoginRejectedError(
             f"The identity provider has sent no usable user name (got {identity.name[:100]!r}). Ask an administrator "
-            f"to check WARRENER_OIDC_USERNAME_CLAIM, or to add a user and run: "
-            f"warrener admin users update NAME {options}"
+            f"to check which claim has the names, or to link a user to your account: {details}"
         )
     tx.users.add(UserRow(name, now, oidc_issuer=identity.issuer, oidc_subject=identity.subject))
     # This also finds the user if a simultaneous login at another gateway has won.
     if (user := tx.users.find_by_oidc_identity(identity.issuer, identity.subject)) is None:
         raise LoginRejectedError(
             f"A user named {name} already exists, and is not linked to your account at the identity provider. "
-            f"If that user is you, ask an administrator to run: warrener admin users update {name} {options}"
+            f"If that user is you, ask an administrator to link it: {details}"
         )
     return user

@@ -206,7 +206,7 @@ class OidcProvider:
             raise LoginRejectedError(f"The identity provider has refused the gateway's request ({reason[:300]}).")
         raise ProviderUnavailableError(
             f"The identity provider has sent an unexpected response with status {response.status_code} from {url}. "
-            "Try again later, or ask an administrator to check the WARRENER_OIDC_ settings."
+            "Try again later, or ask an administrator to check the settings of single sign-on."
         )
 
 

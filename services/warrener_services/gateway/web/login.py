@@ -23,6 +23,7 @@ from warrener_services.gateway.middleware.browsers import (
 )
 from warrener_services.gateway.middleware.sessions import Session
 from warrener_services.gateway.oidc.models import START_PATH
+from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import single_sign_on, static_files
 from warrener_services.gateway.web.pages import files
 from warrener_services.gateway.web.rendering import render
@@ -61,6 +62,7 @@ async def get_login_page(request: Request, next_path: Annotated[str, Query(alias
         next_path=next_path if is_page_path(next_path) else "/",
         # The provider returns to the public address, so the login's cookie must be set there too.
         single_sign_on_url=browsers.single_sign_on and browsers.address.public_url + START_PATH,
+        is_personal=request.scope[GATEWAY_SCOPE_KEY].is_single_user and not browsers.single_sign_on,
         is_logged_in=request.scope[SESSION_SCOPE_KEY] is not None or request.scope[TOKEN_SCOPE_KEY] is not None,
     )
 

@@ -44,6 +44,7 @@ from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import is_date_text
+from warrener_services.gateway.request_errors import adapt_problems
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.documents import get_document_type, render_markdown
@@ -175,6 +176,7 @@ def render_template(
 def render_error(request: Request, status_code: int, problems: Sequence[str]) -> HTMLResponse:
     """Render the page for a request that failed, with one message for each problem."""
     status = HTTPStatus(status_code)
+    problems = adapt_problems(problems, request.scope.get(CALLER_SCOPE_KEY))
     return render(request, "error.html", status_code=status_code, status=status, problems=problems)
 
 

@@ -32,7 +32,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, SESSION_SCOPE_KEY, BrowserAccess
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, RequestAccess, current_access
 from warrener_services.gateway.queries.runs import find_run
-from warrener_services.gateway.request_errors import describe_error
+from warrener_services.gateway.request_errors import adapt_problems, describe_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.storage.run_reader import RunReader, open_run
 from warrener_services.gateway.web.documents import STORAGE_SCRIPT, get_document_type, get_media_type, insert_at_start
@@ -67,7 +67,8 @@ async def show_file(request: Request, run: str, path: _PathQuery, gateway: Gatew
         file, preview = await load_preview(reader, path)
     except WarrenerError as error:
         file = None
-        preview = Preview(problem=str(error))
+        (problem,) = adapt_problems([str(error)], current_access.get().caller)
+        preview = Preview(problem=problem)
     return render(request, "file.html", project=row.project, run=row, path=path, file=file, preview=preview)
 
 

@@ -62,11 +62,17 @@ export function sleep(milliseconds, signal) {
 
 const LABELS = { connecting: "Connecting", live: "Live", delayed: "Delayed", polling: "Polling" };
 const NOTICES = {
+  lost: ["The connection to the server is lost. Reconnecting."],
+  stopped: ["The server has stopped. This page continues when it is back."],
+  unauthenticated: ["Your session has ended. To log in again, reload this page."],
+  outdated: ["Reload this page to continue, because the server or your session has changed."],
+  error: ["The server cannot update this page at the moment. Reload it to see why."],
+};
+/** What the owner of a personal server is told instead. Every second text is a command. */
+const PERSONAL_NOTICES = {
   lost: ["The connection to the server is lost. Reconnecting. If the server has stopped, run ", "warrener ui", "."],
   stopped: ["The server has stopped. To continue, run ", "warrener ui", "."],
   unauthenticated: ["Your session has ended. To log in again, reload this page or run ", "warrener ui", "."],
-  outdated: ["Reload this page to continue, because the server or your session has changed."],
-  error: ["The server cannot update this page at the moment. Reload it to see why."],
 };
 
 function formatAge() {
@@ -86,7 +92,8 @@ function setState(newState) {
     element.textContent = LABELS[state];
     return;
   }
-  const message = NOTICES[state].map((text, index) => (index % 2 ? createElement("code", {}, text) : text));
+  const texts = (element.hasAttribute("data-is-personal") && PERSONAL_NOTICES[state]) || NOTICES[state];
+  const message = texts.map((text, index) => (index % 2 ? createElement("code", {}, text) : text));
   // Screen readers would otherwise repeat the notice every second.
   const age = createElement("span", { "aria-hidden": "true" }, ` (${formatAge()} ago)`);
   const updated = `Last updated ${formatTime(new Date(confirmedAt), "absolute")}`;
