@@ -7,7 +7,7 @@ from pathlib import Path
 from playwright.async_api import Page, expect
 
 from tests.browser.test_user_pages import check_layout, confirm
-from tests.support.browser import log_in
+from tests.support.browser import BrowserProblems, log_in
 from tests.support.users import create_user
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
@@ -105,3 +105,48 @@ async def test_cancel_a_run(anonymous_page: Page, ui_server: UiServer, tmp_path:
     await page.get_by_role("button", name="Cancel the run").click()
     await confirm(page, "Cancel the run")
     await expect(page.locator("#application-run .badge")).to_have_text("Cancelled")
+
+
+async def test_one_wrong_file_of_five_is_corrected_with_three_clicks(
+    anonymous_page: Page, ui_server: UiServer, tmp_path: Path
+) -> None:
+    page = anonymous_page
+    await log_in_as_launcher(page, ui_server, tmp_path)
+    (tmp_path / "count.yaml").write_text(WORKFLOW.replace("wc -l <", "grep -c 1 <"))
+    await ui_server.client.deploy(tmp_path / "count.yaml", project="lab")
+    await page.reload()
+    texts = {"a.txt": "1\n", "b.txt": "1\n", "c.txt": "wrong\n", "d.txt": "1\n"}
+    sheet = "sample,file\n" + "".join(f"{name[0]},{name}\n" for name in texts)
+    for name, text in {**texts, "sheet.csv": sheet}.items():
+        (tmp_path / name).write_text(text)
+    await page.get_by_label("Sample sheet").set_input_files(tmp_path / "sheet.csv")
+    await page.get_by_label("Files that the sheet names").set_input_files([tmp_path / name for name in texts])
+    await page.get_by_label("Heading").fill("Plates")
+    await page.get_by_role("button", name="Start").click()
+    await expect(page.locator("#error")).to_contain_text("count[c]")
+    await check_layout(page)
+
+    (tmp_path / "c.txt").write_text("1\n1\n")
+    await page.get_by_role("link", name="Change and run again").click()
+    await expect(page.get_by_role("checkbox", name="Keep", checked=True)).to_have_count(5)
+    await check_layout(page)
+    async with page.expect_file_chooser() as chooser:
+        await page.get_by_label("Files that the sheet names").click()
+    await (await chooser.value).set_files(tmp_path / "c.txt")
+    await page.get_by_role("button", name="Start").click()
+    await expect(page.frame_locator(".report-frame").get_by_role("heading")).to_have_text("Plates 1 1 2 1")
+
+
+async def test_launcher_is_told_of_a_new_version_and_an_ended_session(
+    anonymous_page: Page, ui_server: UiServer, tmp_path: Path, problems: BrowserProblems
+) -> None:
+    problems.allow("^HTTP (401|409)")
+    page = anonymous_page
+    await log_in_as_launcher(page, ui_server, tmp_path)
+    (tmp_path / "count.yaml").write_text(WORKFLOW.replace("default: Lines", "default: Rows"))
+    await ui_server.client.deploy(tmp_path / "count.yaml", project="lab")
+    await page.get_by_role("button", name="Start").click()
+    await expect(page.locator(".action-result")).to_contain_text("replaced by version 2, so nothing was started")
+    await page.context.clear_cookies()
+    await page.evaluate("dispatchEvent(new Event('online'))")
+    await expect(page.locator("#connection")).to_contain_text("To log in again, reload this page.")

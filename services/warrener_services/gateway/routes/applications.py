@@ -30,7 +30,7 @@ from warrener.model.run_states import RunState
 from warrener.workflows.param_values import format_param_text
 from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, is_free_text
 from warrener.workflows.spec.base import APPLICATION_FIELD
-from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
+from warrener.workflows.spec.params import ParamSpec, parse_workflow_params, resolve_params
 from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.runs import RunRow
@@ -42,9 +42,11 @@ from warrener_services.gateway.queries.runs import find_latest_run, format_run_n
 from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep, RunIdParam, create_router
 from warrener_services.gateway.routes.uploads import attach_param_files
+from warrener_services.gateway.runs.application_files import list_uploaded_params, load_given_files, load_upload
 from warrener_services.gateway.runs.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
 from warrener_services.gateway.storage.run_reader import open_run
-from warrener_services.gateway.workflows.catalog import parse_param_texts
+from warrener_services.gateway.storage.transfers import Receiver
+from warrener_services.gateway.workflows.catalog import check_version, parse_param_texts
 from warrener_services.gateway.workflows.statuses import MAX_WORKFLOWS
 
 router = create_router(tags=["applications"])
@@ -55,6 +57,7 @@ ApplicationNameParam = Annotated[
 
 
 MAX_ATTACHMENTS = 1_000
+_NOT_STORED = "is not among the stored files of the earlier run; choose it again"
 
 
 class ApplicationView(ResponseModel):
@@ -62,6 +65,7 @@ class ApplicationView(ResponseModel):
 
     name: LongString = Field(description="The name of its workflow.")
     project: LongString
+    version: Int64 = Field(description="The version of its deployment.")
     title: LongString
     description: LongString = ""
     params: ResponseList[ParamView] = Field(description="The parameters that it exposes, in the order of its form.")
@@ -80,6 +84,22 @@ class StartApplicationRequest(RequestModel):
     )
     attachments: list[ParamFile] = Field(
         default=[], max_length=MAX_ATTACHMENTS, description="Further uploaded files, which a sheet can name."
+    )
+    version: Int64 | None = Field(
+        default=None, description="The version that the user has seen. If another one is deployed, nothing starts."
+    )
+    source_run: RunIdText | None = Field(
+        default=None, description="An earlier run of the same user and application, whose files can be kept."
+    )
+    kept_param_files: list[Annotated[str, Field(max_length=200)]] = Field(
+        default=[],
+        max_length=100,
+        description="The parameters that keep their file from `source_run`, unless `param_files` has another.",
+    )
+    kept_attachments: list[Annotated[str, Field(max_length=200)]] = Field(
+        default=[],
+        max_length=MAX_ATTACHMENTS,
+        description="The names of the attachments of `source_run` to keep. A new attachment replaces one of its name.",
     )
     key: KeyText | None = Field(
         default=None, description="An idempotency key. For one user, the same key always returns the same run."
@@ -110,6 +130,7 @@ class ApplicationRunView(ResponseModel):
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
     params: dict[str, Json] = Field(description="The values that the user has given. A file is shown by its name.")
+    attachments: ResponseList[LongString] = Field(description="The names of the further files.")
     progress: RunProgressView
     error: LongString = Field(default="", description="Why the run has failed, in one line.")
 
@@ -117,6 +138,7 @@ class ApplicationRunView(ResponseModel):
 class ApplicationRunDetailView(ApplicationRunView):
     """A run of an application, with its results."""
 
+    errors: ResponseList[LongString] = Field(description="One line for each failure, up to 20 of them.")
     results: ResponseList[ResultFileView] = Field(description="The files that it has published.")
 
 
@@ -170,10 +192,13 @@ async def start_application(
     if caller.portal is None and (request.email or request.results_url):
         raise ForbiddenError("only a portal can set email and results_url; an administrator sets a user's address")
     row, application = await _find_application(gateway, project, name)
-    if problems := [*_find_unoffered_values(request, application)]:
-        raise InvalidWorkflowError(problems)
-    params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, application.params)
-    if problems := [*_find_nested_values(params, application)]:
+    if request.version is not None:
+        check_version(application.spec.title, request.version, row.deployed.version)
+    problems = list[str]()
+    request = await _add_kept_files(gateway, request, row, problems)
+    problems += _find_unoffered_values(request, application)
+    params = await asyncio.to_thread(_read_params, request, application, problems)
+    if problems:
         raise InvalidWorkflowError(problems)
     definition, params = await _build_definition(gateway, row, application, request, params)
     body = json.dumps({"workflow": definition, "params": params, "key": request.key})
@@ -183,7 +208,7 @@ async def start_application(
     if (email := request.email) is not None:
         await gateway.write(lambda tx: store_email_address(tx, caller.user, email, gateway.clock.now()))
     (submitted,) = (await admit_submission(gateway, submission, upload_advice=DEPLOY_AGAIN)).runs
-    return await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, submitted.id)])[0])
+    return await _load_run_view(gateway, submitted.id)
 
 
 @router.get("/application-runs", summary="List the caller's runs of applications")
@@ -195,26 +220,105 @@ async def list_application_runs(
 ) -> ApplicationRunPage:
     """List the runs that the caller has started as applications, newest first."""
     cursor = None if before is None else RunId(before)
-    views = await gateway.read(lambda tx: _build_run_views(tx, tx.runs.list_launched(caller.user, cursor, limit)))
-    return ApplicationRunPage(runs=views, next=views[-1].id if len(views) == limit else None)
+    rows = await gateway.read(lambda tx: tx.runs.list_launched(caller.user, cursor, limit + 1))
+    views = await _build_run_views(gateway, rows[:limit])
+    return ApplicationRunPage(runs=views, next=views[-1].id if len(rows) > limit else None)
 
 
 @router.get("/application-runs/{run}", summary="Get a run of an application, with its results")
 async def get_application_run(run: RunIdParam, gateway: GatewayDep) -> ApplicationRunDetailView:
     """Return a run's state and results. If a maintainer has continued the run, the latest run is described."""
-    (view,) = await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, run)]))
+    view = await _load_run_view(gateway, run)
+    errors = await gateway.read(lambda tx: tx.monitoring.describe_failures(RunId(view.id))) if view.error else []
     files = await (await open_run(gateway, view.id)).list_published() if view.finished_at else []
-    return ApplicationRunDetailView(**dict(view), results=[*map(ResultFileView.from_row, files)])
+    return ApplicationRunDetailView(**dict(view), errors=errors, results=[*map(ResultFileView.from_row, files)])
 
 
 @router.post("/application-runs/{run}/cancel", status_code=202, summary="Cancel a run of an application")
 async def cancel_application_run(run: RunIdParam, gateway: GatewayDep) -> ApplicationRunView:
     """Cancel a run. Its `finally` tasks still run, also if the request is repeated."""
-    (view,) = await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, run)]))
+    view = await _load_run_view(gateway, run)
     if view.finished_at is not None:
         raise ConflictError(f"run {view.id} has already finished ({view.state})")
     await runs.cancel(view.id, gateway, keep_finally=True)
     return view
+
+
+class EarlierInput(NamedTuple):
+    """What a run was given, for a form that starts a corrected one.
+
+    Attributes:
+        run: The ID of the run.
+        texts: The values of the parameters other than uploads, as a form has them.
+        param_files: The name of the file of each parameter, if it is still stored.
+        attachments: The names of the further files that are still stored.
+        lost_files: The names of the other files.
+    """
+
+    run: str
+    texts: Mapping[str, str]
+    param_files: Mapping[str, str]
+    attachments: Sequence[str]
+    lost_files: Sequence[str]
+
+
+async def load_earlier_input(gateway: GatewayContext, project: str, name: str, run: str) -> EarlierInput:
+    """Return the input of one of the caller's own runs of an application, or raise `NotFoundError`."""
+    row, application = await _find_application(gateway, project, name)
+    source = await _find_source_run(gateway, row, run)
+    uploaded = list_uploaded_params(source)
+    texts = {
+        param: format_param_text(application.params[param], value)
+        for param, value in parse_json_object(source.params).items()
+        if param in application.params and param not in uploaded
+    }
+    stored = await load_given_files(gateway, source)
+    param_files = {param: file.name for param, file in stored.params.items()}
+    names = {*uploaded.values(), *(await load_upload(gateway, source)).attachments}
+    lost = sorted(names.difference(param_files.values(), stored.attachments))
+    return EarlierInput(source.id, texts, param_files, [*stored.attachments], lost)
+
+
+async def _find_source_run(gateway: GatewayContext, row: ScheduleRow, name: str) -> RunRow:
+    """Return a run whose files the caller may keep. Another user's run is not found, whatever the caller's role is."""
+    run = await gateway.read(lambda tx: _find_launched_run(tx, name))
+    wanted = (current_access.get().caller.user, row.deployed.project, row.deployed.workflow)
+    if (run.owner, run.project, run.workflow) != wanted:
+        raise NotFoundError(f"{name} is not one of your runs of this application")
+    return run
+
+
+async def _add_kept_files(
+    gateway: GatewayContext, request: StartApplicationRequest, row: ScheduleRow, problems: list[str]
+) -> StartApplicationRequest:
+    """Return a request that also has the files which it keeps, as if they had been uploaded again."""
+    if request.source_run is None:
+        if request.kept_param_files or request.kept_attachments:
+            problems.append("source_run: name the run whose files are to be kept")
+        return request
+    earlier = await load_given_files(gateway, await _find_source_run(gateway, row, request.source_run))
+    params = dict[str, ParamFile]()
+    for name in request.kept_param_files:
+        if name in earlier.params:
+            params[name] = earlier.params[name]
+        elif name not in request.param_files:
+            problems.append(f"{format_path(('params', name))}: the file {_NOT_STORED}")
+    # People often select the sheet among the attachments too. Its new version then replaces both.
+    earlier_names = {name: file.name for name, file in earlier.params.items()}
+    new = {file.name: file for name, file in request.param_files.items() if file.name == earlier_names.get(name)}
+    attachments = dict[str, ParamFile]()
+    for name in sorted({*request.kept_attachments}.difference(file.name for file in request.attachments)):
+        if name in earlier.attachments:
+            attachments[name] = new.get(name, earlier.attachments[name])
+        else:
+            problems.append(f"attachments: {format_name(name)} {_NOT_STORED}")
+    if len(attachments) + len(request.attachments) > MAX_ATTACHMENTS:
+        problems.append(f"attachments: a run can have at most {MAX_ATTACHMENTS:,} files")
+    # A cleanup may have deleted the record of the upload, while later runs have kept its content.
+    digests = {file.digest for file in (*earlier.params.values(), *earlier.attachments.values())}
+    await Receiver(gateway, row.deployed.project).record_sent(digests)
+    files = {"param_files": params | request.param_files, "attachments": [*attachments.values(), *request.attachments]}
+    return request.model_copy(update=files)
 
 
 async def _find_application(gateway: GatewayContext, project: str, name: str) -> tuple[ScheduleRow, _Application]:
@@ -262,6 +366,7 @@ def _build_view(row: ScheduleRow, application: _Application) -> ApplicationView:
     return ApplicationView(
         name=row.deployed.workflow,
         project=row.deployed.project,
+        version=row.deployed.version,
         title=application.spec.title,
         description=application.description,
         params=params,
@@ -288,11 +393,33 @@ def _find_unoffered_values(request: StartApplicationRequest, application: _Appli
     yield from (f"two different files have the name {name}; rename one" for name in counts if counts[name] > 1)
 
 
-def _find_nested_values(params: Mapping[str, Json], application: _Application) -> Iterator[str]:
-    for name, value in params.items():
-        items = value if isinstance(value, list) and is_free_text(application.params[name]) else ()
-        if any(isinstance(item, (list, dict)) for item in items):
-            yield f"{format_path(('params', name))}: the items of this list must be texts or numbers"
+def _read_params(request: StartApplicationRequest, application: _Application, problems: list[str]) -> dict[str, Json]:
+    """Return the values other than uploads. Each parameter is checked by itself, so that no problem hides another."""
+    params = dict[str, Json]()
+    for name, spec in application.params.items():
+        label = format_path(("params", name))
+        if name in request.param_files or any(problem.startswith(f"{label}:") for problem in problems):
+            continue
+        try:
+            params |= _read_param(request, name, spec)
+        except InvalidWorkflowError as error:
+            advice = f"{label}: write a list as [first, second]"
+            problems += (advice if "invalid YAML" in problem else problem for problem in error.problems)
+    return params
+
+
+def _read_param(request: StartApplicationRequest, name: str, spec: ParamSpec) -> dict[str, Json]:
+    """Return a parameter's valid value under its name, or nothing if it keeps its default."""
+    values = {name: request.params[name]} if name in request.params else {}
+    texts = {name: request.param_texts[name]} if name in request.param_texts else {}
+    given = parse_param_texts(values, texts, {name: spec})
+    items = given.get(name)
+    if is_free_text(spec) and isinstance(items, list) and any(isinstance(item, (list, dict)) for item in items):
+        label = format_path(("params", name))
+        raise InvalidWorkflowError([f"{label}: the items of this list must be texts or numbers"])
+    if given or spec.required:
+        resolve_params({name: spec}, given, directory="/")
+    return given
 
 
 async def _build_definition(
@@ -329,20 +456,25 @@ def _find_launched_run(tx: Transaction, name: str) -> RunRow:
     return run
 
 
-def _build_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[ApplicationRunView]:
-    progress = tx.monitoring.count_progress(rows)
-    failures = tx.monitoring.find_failures([run.id for run in rows if run.state == RunState.FAILED])
+async def _load_run_view(gateway: GatewayContext, name: str) -> ApplicationRunView:
+    (view,) = await _build_run_views(gateway, [await gateway.read(lambda tx: _find_launched_run(tx, name))])
+    return view
+
+
+async def _build_run_views(gateway: GatewayContext, rows: Sequence[RunRow]) -> list[ApplicationRunView]:
+    failed = [run.id for run in rows if run.state == RunState.FAILED]
+    progress, failures = await gateway.read(
+        lambda tx: (tx.monitoring.count_progress(rows), tx.monitoring.find_failures(failed))
+    )
+    uploads = {run.id: await load_upload(gateway, run) for run in rows}
 
     def build(run: RunRow) -> ApplicationRunView:
         failure = failures.get(run.id)
-        params = {
-            name: value.removeprefix(f"{LAUNCH_FILES_DIR}/") if isinstance(value, str) else value
-            for name, value in parse_json_object(run.params).items()
-        }
         return ApplicationRunView.from_row(
             run,
             application=run.workflow,
-            params=params,
+            params=parse_json_object(run.params) | list_uploaded_params(run),
+            attachments=uploads[run.id].attachments,
             progress=RunProgressView.from_row(progress[run.id]),
             error=failure.describe_for_user() if failure else "",
         )

@@ -94,7 +94,7 @@ class Receiver:
                 response.rejected[chunk.digest] = _DAMAGED
         if whole:
             await self.add_small(whole)
-            await self._record_sent(whole)
+            await self.record_sent(whole)
         return response
 
     async def add_small(self, contents: Mapping[str, bytes]) -> None:
@@ -135,7 +135,7 @@ class Receiver:
             except DigestMismatchError:
                 await self._charge(-size_bytes)
                 return MissingContentsResponse(missing={digest: 0}, rejected={digest: _DAMAGED})
-        await self._record_sent([digest])
+        await self.record_sent([digest])
         return MissingContentsResponse(missing={})
 
     async def _write(self, file: BinaryIO, size_bytes: int, batches: AsyncIterator[Sequence[bytes]]) -> None:
@@ -150,8 +150,9 @@ class Receiver:
         finally:
             await self._charge(file.tell() - charged_bytes)
 
-    async def _record_sent(self, digests: Collection[str]) -> None:
-        if self._must_send:
+    async def record_sent(self, digests: Collection[str]) -> None:
+        """Let the sender use contents that it has sent, now or for an earlier run."""
+        if self._must_send and digests:
             rows = [SentContentRow(self._project, self._sender, one, self._gateway.clock.now()) for one in digests]
             await self._gateway.write(lambda tx: tx.uploads.record_sent(rows))
 

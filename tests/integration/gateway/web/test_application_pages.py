@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import io
 from collections.abc import AsyncIterator
@@ -15,12 +16,15 @@ import pytest
 import pytest_asyncio
 from bs4 import BeautifulSoup
 
+from tests.support.mail_server import run_mail_server
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, start_ui_server
+from warrener.model.users import USER_HEADER
 from warrener_services.control_plane.db.store import open_store
+from warrener_services.gossip.__main__ import run as run_gossip
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 WORKFLOW = """
 workflow: copy
@@ -47,6 +51,7 @@ SHEET = "sample,file,dose\na,a.txt,1\nb,b.txt,2\n"
 class User:
     """A launcher, with a client that has their token."""
 
+    name: str
     http: httpx.AsyncClient
 
     async def upload(self, name: str, text: str) -> dict[str, Any]:
@@ -100,7 +105,7 @@ async def user(server: UiServer, request: pytest.FixtureRequest) -> AsyncIterato
     name = f"user-{hashlib.sha256(request.node.name.encode()).hexdigest()[:8]}"
     async with httpx.AsyncClient(base_url=server.url, timeout=120, trust_env=False) as http:
         await log_in(server, http, name, {"lab": "launcher"})
-        yield User(http)
+        yield User(name, http)
 
 
 async def log_in(server: UiServer, http: httpx.AsyncClient, name: str, roles: dict[str, str], **fields: Any) -> None:
@@ -120,3 +125,154 @@ async def test_all_results_download_as_one_archive(user: User) -> None:
     assert response.headers["content-disposition"] == f"attachment; filename*=UTF-8''copy-{run['id'][:8]}.zip"
     assert "content-encoding" not in response.headers
     assert await user.read_archive(run["id"]) == {"out/a.txt": b"good a\n", "out/b__i_.txt": b"good b\n"}
+
+
+async def test_corrected_run_keeps_the_other_files_and_the_values(user: User) -> None:
+    first = await user.run(**await user.describe_files(b="bad"), params={"label": '"<b>', "tags": ["x", 1]})
+    page = await user.fetch(f"/application-runs/{first['id']}")
+    assert list_texts(page, "#files") == ["a.txt, b.txt"]
+    assert list_texts(await user.fetch("/"), "#own-runs .fill")[0].endswith("; a.txt, b.txt")
+
+    form = await user.fetch(str(page.select("#application-run a.primary")[0]["href"]))
+    assert [(field["name"], field["value"]) for field in form.select("#start input[value]")][1:] == [
+        ("source_run", first["id"]),
+        ("kept_param_files[]", "sheet"),
+        ("param_texts.label", '"<b>'),
+        ("param_texts.tags", '["x", 1]'),
+        ("kept_attachments[]", "a.txt"),
+        ("kept_attachments[]", "b.txt"),
+    ]
+    assert form.select("#start [required]") == []
+    kept = {"source_run": first["id"], "kept_param_files": ["sheet"], "kept_attachments": ["a.txt", "b.txt"]}
+    second = await user.run(**kept, attachments=[await user.upload("b.txt", "good now\n")])
+    assert await user.read_archive(second["id"]) == {"out/a.txt": b"good a\n", "out/b.txt": b"good now\n"}
+
+    sheet = await user.upload("sheet.csv", "sample,file,dose\nc,a.txt,1\n")
+    third = await user.run(**kept | {"kept_attachments": ["a.txt"]}, param_files={"sheet": sheet})
+    assert (third["attachments"], await user.read_archive(third["id"])) == (["a.txt"], {"out/c.txt": b"good a\n"})
+
+
+@pytest.mark.parametrize("role", ["launcher", "maintainer"])
+async def test_nobody_keeps_the_files_of_another_users_run(user: User, server: UiServer, role: str) -> None:
+    run = (await user.start(**await user.describe_files())).json()["id"]
+    await log_in(server, user.http, f"other-{role}", {"lab": role})
+    assert (await user.start(source_run=run, kept_param_files=["sheet"])).status_code == 404
+    assert list_texts(await user.fetch(f"/applications/copy?source_run={run}"), "h1") == ["Not found"]
+
+
+async def test_only_the_users_own_files_can_be_kept(user: User) -> None:
+    run = (await user.start(**await user.describe_files())).json()["id"]
+    response = await user.start(source_run=run, kept_param_files=["sheet"], kept_attachments=["copy.yaml"])
+    assert response.json()["problems"] == [
+        "attachments: copy.yaml is not among the stored files of the earlier run; choose it again"
+    ]
+
+
+async def test_all_mistakes_of_a_form_are_reported_at_once(user: User) -> None:
+    response = await user.start(param_texts={"count": "9", "tags": "[a", "label": "!", "other": "1"})
+    problems = response.json()["problems"]
+    names = [problem.partition(":")[0].removeprefix("params.") for problem in problems]
+    assert names == ["other", "sheet", "label", "count", "tags"]
+    assert problems[-1] == "params.tags: write a list as [first, second]"
+
+
+@pytest.mark.parametrize(
+    ("files", "minimum", "errors"),
+    [
+        ({"a": "", "b": "bad"}, 0, [f"copy[{name}]: no measurements (exit code 1)" for name in "ab"]),
+        (
+            {"sheet": "sample,file,dose\na,a*.txt,1\n,b.txt,1\nc,a.txt,1\nc,b.txt,1\n"},
+            0,
+            [
+                (
+                    "copy: sheet.csv:2: the cell file, 'a*.txt', has * or an unprintable character; "
+                    "sheet.csv:3: the cell sample, '', is empty; "
+                    "sheet.csv:5: sheet.csv:4 also has sample 'c'; rename or remove one of the two rows"
+                )
+            ],
+        ),
+        (
+            {"sheet": "sample,x\n1,2\n"},
+            0,
+            [
+                (
+                    "copy: sheet.csv:1: the columns dose and file are missing; the header has sample, x; "
+                    "if that line is a title, start it with #"
+                )
+            ],
+        ),
+        ({"sheet": "sample,file,dose\na,a.txt,high\n"}, 1, ["copy[a]: expected a number, not the text 'high'"]),
+        (
+            {},
+            9,
+            [
+                (
+                    "the result out is missing, because copy[a] and 1 more were skipped; "
+                    "if you need help, ask the people who offer this application"
+                )
+            ],
+        ),
+    ],
+)
+async def test_run_reports_all_mistakes_in_the_users_words(
+    user: User, files: dict[str, str], minimum: int, errors: list[str]
+) -> None:
+    run = await user.run(**await user.describe_files(**files), params={"minimum": minimum})
+    assert list_texts(await user.fetch(f"/application-runs/{run['id']}"), "#error p") == errors
+
+
+@pytest.mark.parametrize("path", ["/", "/projects", "/runs", "/applications/copy?project=clinic", "/nothing"])
+async def test_pages_name_no_command(user: User, path: str) -> None:
+    page = await user.fetch(path)
+    assert page.select("code") == []
+    assert not any(word in page.get_text() for word in ("warrener ", "--project", "`"))
+
+
+async def test_cards_of_one_application_name_their_projects(user: User, server: UiServer) -> None:
+    await log_in(server, user.http, "in-both", {"lab": "launcher", "clinic": "launcher"})
+    assert sorted(list_texts(await user.fetch("/"), ".application .badge")) == ["Project clinic", "Project lab"]
+
+
+async def test_last_full_page_of_runs_has_no_next_page(user: User) -> None:
+    files = await user.describe_files("sample,file,dose\n")
+    for _ in range(40):
+        (await user.start(**files)).raise_for_status()
+    (link,) = (await user.fetch("/applications")).select("#own-runs a[href*=before]")
+    last = await user.fetch(str(link["href"]))
+    assert (len(last.select("#own-runs tbody tr")), last.select("#own-runs a[href*=before]")) == (20, [])
+
+
+async def test_form_starts_only_the_version_that_it_shows(user: User, server: UiServer, workflow_file: Path) -> None:
+    (field,) = (await user.fetch("/applications/copy")).select("#start [name=version]")
+    workflow_file.write_text(WORKFLOW.replace("default: plain", "default: changed"))
+    await server.client.deploy(workflow_file, project="lab")
+    response = await user.start(**await user.describe_files(), version=int(str(field["value"])))
+    assert (response.status_code, "nothing was started" in response.text) == (409, True)
+    assert (await user.http.get("/api/v1/application-runs")).json()["runs"] == []
+
+
+async def test_portal_names_its_users_by_email_address(user: User, server: UiServer) -> None:
+    await log_in(server, user.http, "portal", {"lab": "launcher"}, is_service_account=True)
+    owners = []
+    for address in ("ada.l@example.org", "ada-l@example.org", "Ada.L@example.org", "ada.l@example.org"):
+        user.http.headers[USER_HEADER] = address
+        owners.append((await user.start(**await user.describe_files())).json()["owner"])
+    assert (len({*owners}), owners[0]) == (3, owners[3])
+    assert owners[0].startswith("portal--_ada-l-example-org-")
+    for name in (owners[0].removeprefix("portal--"), "ada@", "a@example.org,b@example.org"):
+        assert (await user.http.get("/api/v1/application-runs", headers={USER_HEADER: name})).status_code == 422
+
+
+async def test_input_mistake_is_mailed_only_to_its_user(user: User, server: UiServer) -> None:
+    await server.http.post("/api/v1/email-addresses", json={"owner": user.name, "address": "ada@example.org"})
+    async with run_mail_server() as mail:
+        settings = {"mail_servers": (f"plain://127.0.0.1:{mail.port}",), "mail_to": ("admin@example.org",)}
+        alerts = asyncio.create_task(run_gossip(server.settings.model_copy(update=settings), ui_url=server.url))
+        try:
+            await user.run(**await user.describe_files(a="", b="bad"))
+            await mail.wait_until(lambda: "ada@example.org" in mail.recipients)
+        finally:
+            alerts.cancel()  # The pending notifications are sent before it ends.
+            await asyncio.gather(alerts, return_exceptions=True)
+    assert mail.recipients == ["ada@example.org"]
+    assert mail.mails[0].get_content().count("no measurements") == 2

@@ -33,11 +33,16 @@ async def show_applications(
 
 @router.get("/applications/{name}")
 async def show_application(
-    request: Request, name: ApplicationNameParam, project: ProjectDep, gateway: GatewayDep
+    request: Request,
+    name: ApplicationNameParam,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    source_run: RunIdText | None = None,
 ) -> Response:
-    """Show the form that starts an application."""
+    """Show the form that starts an application. With `source_run`, it has the input of that run of the viewer."""
     application = await applications.get_application(name, project, gateway)
-    return render(request, "application.html", project=project, application=application)
+    earlier = await applications.load_earlier_input(gateway, project, name, source_run) if source_run else None
+    return render(request, "application.html", project=project, application=application, earlier=earlier)
 
 
 @router.get("/application-runs/{run}")
