@@ -141,6 +141,8 @@ async def test_first_failure_is_found_inside_maps(store: Store) -> None:
     found = await store.read(lambda tx: tx.monitoring.find_failure(run.id))
     assert found == RunFailure("m[x]", "error", "no\nmore")
     assert found.error == "no"
+    lines = await store.read(lambda tx: tx.monitoring.describe_failures(run.id))
+    assert [line.partition(":")[0] for line in lines] == ["later", "m[late]", "m[x]"]
     printed = "the command ended with exit code 2\nfirst\n\x1b]0;title\x07no such \x1b[31mfile\n"
     assert replace(found, cause="exit", message=printed).error == "no such file (exit code 2)"
 
@@ -218,6 +220,7 @@ async def test_no_query_reads_a_whole_table(store: Store) -> None:
             tx.monitoring.list_task_times(workflow, NOW)
             tx.monitoring.list_longest_tasks([*TaskState], workflow, NOW, 5)
         tx.monitoring.find_failure(run.id)
+        tx.monitoring.describe_failures(run.id)
         tx.monitoring.count_successes_by_worker(NOW)
         for sql, parameters in [*statements]:
             rows = connection.exec_driver_sql(f"EXPLAIN {'QUERY PLAN' if is_sqlite else ''} {sql}", parameters)
