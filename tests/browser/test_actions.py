@@ -38,7 +38,7 @@ async def test_typed_fields_become_json_without_rounding(page: Page, custom: Cus
     await page.route("**/echo/**", lambda route: route.fulfill(json={"runs": [{"id": "r1"}]}))
     await page.goto("custom")
     await page.get_by_role("button", name="Go", exact=True).click()
-    await expect(page.get_by_role("alert")).to_contain_text("json: enter valid JSON")
+    await expect(page.get_by_role("alert")).to_contain_text("Enter valid JSON")
     await expect(page.get_by_label("JSON")).to_be_focused()
     await page.get_by_label("JSON").fill('{"n": 18446744073709551615}')
     async with page.expect_request("**/echo/**") as sent:

@@ -132,7 +132,7 @@ async def test_upload_above_the_quota_is_explained(page: Page, ui_server: UiServ
     await page.goto(f"{ui_server.url}/workflows/w/start")
     await page.set_input_files("[type=file]", {"name": "a", "mimeType": "text/csv", "buffer": b"x" * 2_000_000})
     await page.get_by_role("button", name="Start the run").click()
-    await expect(page.locator(".action-result")).to_contain_text("would exceed the storage quota")
+    await expect(page.locator(".field-problem")).to_contain_text("would exceed the storage quota")
     await wait_for_run(ui_server.client, await start_with_file(page, b""), "succeeded")
 
 

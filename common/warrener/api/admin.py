@@ -271,6 +271,9 @@ class SuspensionRequest(PauseRequest):
     ends_at: UtcDatetime | None = Field(
         default=None, description="The time at which the drain or pause ends automatically."
     )
+    only_new: bool = Field(
+        default=False, description="Whether to keep an existing pause, and to refuse if that has times."
+    )
 
 
 class EndSuspensionRequest(PauseRequest):

@@ -62,10 +62,24 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
     if fields.ends_at is not None and fields.ends_at <= max(row.at, fields.begins_at or row.at):
         raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
     warning = await gateway.read(lambda tx: _describe_unknown_name(tx, scope, name))
-    await gateway.write(lambda tx: tx.suspensions.set(row))
+
+    def write(tx: Transaction) -> SuspensionRow:
+        others = tx.suspensions.list_all() if fields.only_new else ()
+        existing = next((one for one in others if (one.scope, one.name) == (scope, name)), None)
+        if existing is None or (existing.ends_at and existing.ends_at <= row.at):
+            tx.suspensions.set(row)
+            return row
+        if existing.begins_at or existing.ends_at:
+            raise ConflictError(
+                f"{scope}/{format_name(name)} already has a pause with fixed times, set {existing.format_origin()}; "
+                f"nothing was changed. To replace it, run `warrener pause {scope}/{format_name(name)}`"
+            )
+        return existing
+
+    stored = await gateway.write(write)
     if scope not in WORKER_SCOPES:
         await wait_for_schedulers()
-    return SuspensionView.from_row(row, warning=warning)
+    return SuspensionView.from_row(stored, warning=warning)
 
 
 @handles("resume", *get_args(SuspensionScope))

@@ -189,6 +189,17 @@ def test_resume_can_be_repeated_but_never_ends_a_later_drain(site: SharedInstall
     assert len(site.send("GET", "/suspensions")) == 1
 
 
+def test_drain_from_a_page_does_not_replace_a_planned_one(site: SharedInstallation) -> None:
+    begins_at = (site.now + timedelta(days=1)).isoformat()
+    site.request("root", "POST", "/api/v1/hosts/node/pause", json={"begins_at": begins_at})
+
+    def drain(path: str) -> int:
+        return site.request("root", "POST", f"/api/v1/{path}/pause", json={"only_new": True}).status_code
+
+    assert [drain("hosts/node"), drain("workers/w1"), drain("workers/w1")] == [409, 200, 200]
+    assert [bool(one.get("begins_at")) for one in site.send("GET", "/suspensions")] == [True, False]
+
+
 def test_idle_local_server_is_ready_and_its_schedules_are_inactive(
     site: SharedInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
