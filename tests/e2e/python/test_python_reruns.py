@@ -451,6 +451,7 @@ def test_killed_command_asks_too_who_has_appended_to_an_input(project: Project) 
 @pytest.mark.slow
 def test_file_that_grows_during_every_call_stays_an_input(project: Project) -> None:
     rates = _write_rates_workflow(project, *READERS["passed to a program"])
+    rates.write_text("5")  # Other tests have cached a result for the usual content.
     (project.root / "hold-after").unlink()
     for row in "34":
         (project.root / "hold-read").touch()
@@ -458,7 +459,7 @@ def test_file_that_grows_during_every_call_stays_an_input(project: Project) -> N
             _append(rates, row)
             (project.root / "hold-read").unlink()
             process.communicate(timeout=60)
-    assert "Returned: '134'" in project.terminal.check_output("run", "flow.py")
+    assert "Returned: '534'" in project.terminal.check_output("run", "flow.py")
 
 
 @pytest.mark.slow
