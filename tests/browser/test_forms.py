@@ -9,9 +9,10 @@ import httpx
 import pytest
 from playwright.async_api import Locator, Page, Route, expect
 
-from tests.browser.test_applications import log_in_as_launcher
+from tests.browser.test_applications import WORKFLOW, log_in_as_launcher
 from tests.browser.test_user_pages import confirm
 from tests.support.browser import BrowserProblems, log_in
+from tests.support.page_scenarios import create_failed_run, wait_for_run
 from tests.support.sample_data.server import SampleServer
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
@@ -152,8 +153,10 @@ async def test_second_press_after_a_lost_reply_starts_no_second_run(
     await log_in_as_launcher(page, ui_server, tmp_path)
     await page.route("**/applications/count/runs*", lose_reply, times=1)
 
-    await page.get_by_role("button", name="Start").click()
+    await page.get_by_role("button", name="Start").dblclick(delay=50)
     await expect(page.get_by_role("alert")).to_contain_text("The server did not respond")
+    (tmp_path / "count.yaml").write_text(WORKFLOW.replace("default: Lines", "default: Rows"))
+    await ui_server.client.deploy(tmp_path / "count.yaml", project="lab")
     await page.get_by_role("button", name="Start").click()
 
     await page.wait_for_url("**/application-runs/*")
@@ -177,6 +180,61 @@ async def test_files_stay_chosen_while_the_user_logs_in_again(
     await expect(page.frame_locator(".report-frame").get_by_role("heading")).to_have_text("Lines 1 2")
 
 
+async def test_login_in_another_tab_does_not_block_a_filled_form(
+    anonymous_page: Page, ui_server: UiServer, tmp_path: Path
+) -> None:
+    page = anonymous_page
+    token = await log_in_as_launcher(page, ui_server, tmp_path)
+    await page.context.clear_cookies()
+    async with AsyncClient(ui_server.settings.listen_url, token=token) as client:
+        await log_in(await page.context.new_page(), client)
+
+    await page.get_by_role("button", name="Start").click()
+
+    await expect(page.frame_locator(".report-frame").get_by_role("heading")).to_have_text("Lines 1 2")
+
+
+async def test_correction_shows_which_file_is_replaced(
+    anonymous_page: Page, ui_server: UiServer, tmp_path: Path
+) -> None:
+    page = anonymous_page
+    await log_in_as_launcher(page, ui_server, tmp_path)
+    await page.get_by_role("button", name="Start").click()
+    await page.get_by_role("link", name="Change and run again").click()
+    kept = page.get_by_label("Keep Plate 1 (copy).txt")
+
+    await page.get_by_label("Files that the sheet names").set_input_files(tmp_path / "Plate 1 (copy).txt")
+    await expect(kept).not_to_be_checked()
+    await page.get_by_label("Files that the sheet names").set_input_files(tmp_path / "count.yaml")
+
+    await expect(kept).to_be_checked()
+    await expect(page.locator(".added-files")).to_contain_text("none has the same name: count.yaml")
+
+
+async def test_dialog_waits_for_its_answer_and_reruns_once(
+    page: Page, ui_server: UiServer, problems: BrowserProblems
+) -> None:
+    async def lose_reply_after_escape(route: Route) -> None:
+        linked = (await (await route.fetch()).json())["id"]
+        await page.keyboard.press("Escape")
+        await wait_for_run(ui_server.client, linked, "failed")
+        await route.abort()
+
+    problems.allow("^request failed", "ERR_FAILED")
+    run = await create_failed_run(ui_server.client)
+    await page.goto(f"runs/{run}")
+    await page.route("**/rerun", lose_reply_after_escape, times=1)
+    await page.get_by_role("button", name="Rerun…").click()
+    button = page.locator("dialog[open]").get_by_role("button", name="Rerun", exact=True)
+
+    await button.click()
+    await expect(page.locator("dialog[open]").get_by_role("alert")).to_contain_text("The server did not respond")
+    await button.click()
+
+    await page.wait_for_url(lambda url: run not in url)
+    assert len((await ui_server.client.list_runs(continued=True)).runs) == 2
+
+
 async def test_upload_locks_the_form_shows_a_stall_and_can_be_stopped(
     anonymous_page: Page, ui_server: UiServer, tmp_path: Path, problems: BrowserProblems
 ) -> None:
@@ -189,7 +247,7 @@ async def test_upload_locks_the_form_shows_a_stall_and_can_be_stopped(
     await expect(page.locator(".action-result")).to_contain_text("Uploading sheet.csv: 0 %. This has stalled.")
     await expect(page.get_by_label("Sample sheet")).to_be_disabled()
     await page.get_by_role("button", name="Stop").click()
-    await expect(page.get_by_role("alert")).to_have_text("The upload was stopped, and nothing was started.")
+    await expect(page.get_by_role("alert")).to_have_text("The upload was stopped, so this request was not sent.")
 
     await page.context.set_offline(False)
     await page.get_by_role("button", name="Start").click()

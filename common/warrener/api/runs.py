@@ -307,6 +307,9 @@ class BulkCommandRequest(BulkRunsRequest, RunCommandRequest):
 class BulkRerunRequest(BulkCommandRequest):
     """A request to rerun several runs."""
 
+    key: Annotated[KeyText, Field(max_length=100)] | None = Field(
+        default=None, description="An idempotency key. Repeating the request with it continues no run a second time."
+    )
     choose: list[RerunChoice] = _CHOOSE_FIELD
 
 

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from warrener.api.tasks import ReferenceView
 from warrener.formats.control_characters import shorten_reason
+from warrener_services.gateway.permissions import current_access
 
 MAX_LISTED_NAMES = 5
 """The maximum number of tasks or workers that one sentence lists."""
@@ -82,3 +83,9 @@ def format_duration(duration: timedelta) -> str:
     if minutes < 120:  # noqa: PLR2004
         return f"{minutes} min"
     return f"{hours} h" if hours < 48 else f"{days} days"  # noqa: PLR2004
+
+
+def describe_resuming(scope: str, name: str) -> str:
+    """Say how a pause of tasks is ended, for the caller of the present request."""
+    who = "" if current_access.get().caller.is_admin else "an administrator can "
+    return f"{who}resume it with `warrener resume {scope}/{name}`"

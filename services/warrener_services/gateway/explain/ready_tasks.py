@@ -34,6 +34,7 @@ from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
     Explanation,
+    describe_resuming,
     format_duration,
     format_list,
     format_since,
@@ -97,7 +98,7 @@ def _describe_pause(explainer: WaitExplainer, _: TaskRow, wait: QueueWait) -> Ex
     by = "" if pause is None else " " + pause.format_origin(f" since {format_since(pause.at, explainer.now)}")
     return Explanation(
         f"{wait.scope.capitalize()} {wait.name} is paused",
-        f"its {wait.scope} {wait.name} has been paused{by}; resume it with `warrener resume {wait.scope}/{wait.name}`",
+        f"its {wait.scope} {wait.name} has been paused{by}; {describe_resuming(wait.scope, wait.name)}",
     )
 
 

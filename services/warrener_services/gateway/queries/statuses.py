@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from warrener.api.status import StatusLevel, StatusView
 from warrener_services.control_plane.db.rows.suspensions import ActiveSuspensions, SuspensionKey
-from warrener_services.gateway.explanation_formatting import format_time
+from warrener_services.gateway.explanation_formatting import describe_resuming, format_time
 
 
 class Obstacle(NamedTuple):
@@ -46,8 +46,7 @@ def iter_pause_obstacles(
         yield Obstacle(f"{subject} will be paused from {start}{end} {origin}.")
     else:
         yield Obstacle(
-            f"{subject} is paused{end} {origin}. "
-            f"Its tasks do not start; resume it with `warrener resume {pause.scope}/{pause.name}`.",
+            f"{subject} is paused{end} {origin}. Its tasks do not start; {describe_resuming(pause.scope, pause.name)}.",
             label,
         )
 

@@ -192,8 +192,8 @@ async def start_application(
     if caller.portal is None and (request.email or request.results_url):
         raise ForbiddenError("only a portal can set email and results_url; an administrator sets a user's address")
     row, application = await _find_application(gateway, project, name)
-    if request.version is not None:
-        check_version(application.spec.title, request.version, row.deployed.version)
+    if started := await check_version(gateway, application.spec.title, row.deployed, request.version, request.key):
+        return await _load_run_view(gateway, started.id)
     problems = list[str]()
     request = await _add_kept_files(gateway, request, row, problems)
     problems += _find_unoffered_values(request, application)

@@ -375,7 +375,8 @@ async def rerun_many(request: BulkRerunRequest, gateway: GatewayDep) -> list[Bul
     from warrener_services.gateway.runs.linked_runs import rerun_in_linked_run
 
     async def rerun(run: RunRow) -> dict[str, object]:
-        fields = RerunRequest(name=request.name, reason=request.reason, choose=request.choose)
+        key = request.key and f"{request.key}-{run.chain_id}"
+        fields = RerunRequest(name=request.name, reason=request.reason, choose=request.choose, key=key)
         try:
             linked = await rerun_in_linked_run(gateway, run, fields)
         except ChoiceRequiredError as error:

@@ -30,6 +30,7 @@ from warrener.core.cpu_limit import CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.formats.json_utils import Json, parse_json_object
 from warrener.formats.validation_messages import format_name, format_path, suggest_name
+from warrener.model.ids import RunIdempotencyKey
 from warrener.workflows.param_layers import build_layer, get_nested_value, merge_params
 from warrener.workflows.param_values import ValueReader, format_param_text
 from warrener.workflows.spec.notify import hide_webhook_paths
@@ -39,7 +40,7 @@ from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.monitoring import RecentRun
 from warrener_services.control_plane.db.rows.runs import RunRow
-from warrener_services.control_plane.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener_services.control_plane.db.rows.schedules import ScheduleRow, WorkflowDeploymentRow, build_schedule_name
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.runs import add_wait_reasons
@@ -207,10 +208,9 @@ async def start_run(
         raise ConflictError(
             f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
         )
-    if request.version is not None:
-        check_version(
-            name, request.version, source.schedule.deployed.version if source.schedule and not source.run else None
-        )
+    deployed = source.schedule.deployed if source.schedule and not source.run else None
+    if started := await check_version(gateway, name, deployed, request.version, request.key):
+        return SubmittedRun(id=started.id, key=started.key, new=False)
     declared = (await _get_summary(gateway, digest)).params
     params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, declared)
     params = merge_params(_get_copied_params(request, source.run), params)
@@ -228,11 +228,26 @@ async def start_run(
     return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]
 
 
-def check_version(name: str, seen: int, deployed: int | None) -> None:
-    """Raise `ConflictError` unless the version of a workflow that a user has seen is the deployed one."""
-    if seen != deployed:
-        change = "has been withdrawn" if deployed is None else f"has been replaced by version {deployed}"
-        raise ConflictError(f"version {seen} of {name} {change}, so nothing was started; reload the page")
+async def check_version(
+    gateway: GatewayContext, name: str, deployed: WorkflowDeploymentRow | None, seen: int | None, key: str | None
+) -> RunRow | None:
+    """Raise `ConflictError` if a user has seen another version of a workflow than the deployed one.
+
+    If an earlier request with the same idempotency key has started that version, return its run instead.
+    """
+    if seen is None or (deployed is not None and deployed.version == seen):
+        return None
+    if deployed is not None and key is not None:
+        caller = current_access.get().caller
+        owners = {caller.user, deployed.owner or caller.user} if caller.is_built_in else {caller.user}
+        keys = [RunIdempotencyKey(owner, key, deployed.project) for owner in owners]
+        if started := await gateway.read(lambda tx: tx.runs.get_by_keys(keys)):
+            return next(iter(started.values()))
+    change = "has been withdrawn" if deployed is None else f"has been replaced by version {deployed.version}"
+    raise ConflictError(
+        f"version {seen} of {name} {change}, so nothing was started; reload the page, and then enter your values "
+        "and choose your files again"
+    )
 
 
 def _find_source(tx: Transaction, project: str, name: str, source_run: str | None) -> _WorkflowSource:

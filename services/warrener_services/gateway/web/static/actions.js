@@ -39,7 +39,7 @@
  * Forms are read with `getAttribute`, because a field hides the form's property of the same name, such as `dataset`.
  */
 
-import { renewSession, sendAll } from "./api.js";
+import { sendAll } from "./api.js";
 import { announce } from "./elements.js";
 import {
   addKey, buildRequests, FieldError, forgetKey, getOption, listFieldErrors, PLACEHOLDER, quoteSegment,
@@ -97,9 +97,8 @@ async function submit(form, submitter) {
     (name) => getOption(form, submitter, name),
   );
   const isIdempotent = form.hasAttribute("data-idempotent");
-  const hasFiles = Boolean(form.querySelector("[data-upload-url]"));
   let errors = listFieldErrors(form, submitter);
-  if (!errors.length && hasFiles) errors = await renewSession().then(() => uploadFiles(form));
+  if (!errors.length) errors = await uploadFiles(form);
   if (errors.length) {
     showErrors(form, errors);
     return false;
@@ -116,7 +115,6 @@ async function submit(form, submitter) {
   if (asked && !(await askForConfirmation(asked, submitter))) return false;
 
   const progress = each ? showResult(form, "pending", `0 of ${requests.length} sent.`) : null;
-  await renewSession();
   const outcomes = await sendAll(requests, isIdempotent, (count) => {
     if (progress) progress.firstChild.textContent = `${count} of ${requests.length} sent.`;
   });
@@ -190,6 +188,15 @@ document.addEventListener(
   { capture: true },
 );
 
+// A dialog stays open until its request has an answer, so that the user sees it.
+document.addEventListener(
+  "cancel",
+  (event) => {
+    if (event.target.matches("dialog:has(form[aria-busy])")) event.preventDefault();
+  },
+  { capture: true },
+);
+
 // Enter in a field would press the form's first button, which is a choice that the user has not made.
 document.addEventListener("keydown", (event) => {
   const { key, target } = event;
@@ -199,7 +206,7 @@ document.addEventListener("keydown", (event) => {
 });
 
 document.addEventListener("click", ({ target }) => {
-  target.closest?.("[data-dialog-close]")?.closest("dialog")?.close();
+  target.closest?.("[data-dialog-close]")?.closest("dialog:not(:has(form[aria-busy]))")?.close();
   const opener = target.closest?.("[data-dialog]");
   const dialog = opener && document.getElementById(opener.getAttribute("data-dialog"));
   if (!dialog) return;

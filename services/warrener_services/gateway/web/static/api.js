@@ -1,36 +1,34 @@
 /** Sends requests to the REST API with the session of the page. */
 
 const REQUEST_TIMEOUT_MS = 60_000;
+const RENEWAL_TIMEOUT_MS = 10_000;
 const MAX_CONCURRENT_REQUESTS = 3; // A browser has six connections to a host, and other tabs need some of them.
 
-export const SESSION_ENDED = "Your session has ended, so nothing was changed.";
+export const SESSION_ENDED = "Your session has ended, so this request had no effect.";
 
 /** @typedef {{state: "success" | "pending" | "error", messages: string[], body?: any}} Outcome */
 
 const findCsrfElement = (page) => page.querySelector('meta[name="csrf-token"]');
-let hasSessionEnded = false;
 
 export function getCsrfToken() {
   return findCsrfElement(document)?.content ?? "";
 }
 
-/** Record that the server has not accepted the session. */
-export function noteSessionEnd() {
-  hasSessionEnded = true;
+/** Return whether a response says that the page's session has ended, or that another has taken its place. */
+export function isSessionRejected(status, body) {
+  return status === 401 || (status === 403 && Boolean(body?.problems?.[0]?.includes("X-CSRF-Token")));
 }
 
-/** After the session has ended, take the CSRF token of a new one that the same user has started in another tab. */
+/** Take the CSRF token of the browser's present session, if that is of the page's user. Return whether it is. */
 export async function renewSession() {
-  if (!hasSessionEnded) return;
-  const html = await fetch(location.href, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) })
+  const html = await fetch(location.href, { signal: AbortSignal.timeout(RENEWAL_TIMEOUT_MS) })
     .then((response) => (response.ok ? response.text() : ""))
     .catch(() => "");
   const fresh = findCsrfElement(new DOMParser().parseFromString(html, "text/html"));
   const own = findCsrfElement(document);
-  if (fresh?.content && fresh.dataset.user === own.dataset.user) {
-    own.content = fresh.content;
-    hasSessionEnded = false;
-  }
+  const isSameUser = Boolean(fresh?.content) && fresh.dataset.user === own.dataset.user;
+  if (isSameUser) own.content = fresh.content;
+  return isSameUser;
 }
 
 /**
@@ -38,7 +36,8 @@ export async function renewSession() {
  * @param {boolean} isRepeatable Whether sending it twice has the effect of sending it once.
  * @returns {Promise<Outcome>}
  */
-async function send({ method, url, body }, isRepeatable) {
+async function send(request, isRepeatable, mayRenew = true) {
+  const { method, url, body } = request;
   const headers = { Accept: "application/json", "Content-Type": "application/json", "X-CSRF-Token": getCsrfToken() };
   let response;
   let text;
@@ -52,8 +51,8 @@ async function send({ method, url, body }, isRepeatable) {
     return { state: "error", messages: [`The server did not respond. ${advice}`] };
   }
   const result = await new Response(text).json().catch(() => null);
-  if (response.status === 401) {
-    noteSessionEnd();
+  if (isSessionRejected(response.status, result)) {
+    if (mayRenew && response.status === 403 && (await renewSession())) return send(request, isRepeatable, false);
     return { state: "error", messages: [SESSION_ENDED] };
   }
   if (!response.ok) {

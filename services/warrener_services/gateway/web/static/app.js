@@ -2,6 +2,7 @@
 
 import "./actions.js";
 import "./controls.js";
+import "./kept_files.js";
 import "./keyboard.js";
 import "./live.js";
 import "./logout.js";

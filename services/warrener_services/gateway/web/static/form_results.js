@@ -5,6 +5,8 @@ import { announce, createElement } from "./elements.js";
 
 const BULK_RESULT_KEY = "warrener-bulk-result";
 
+const isShown = (form) => form.isConnected && !form.closest("dialog:not([open])");
+
 export function clearResult(form) {
   form.querySelector(".action-result")?.remove();
   for (const problem of form.querySelectorAll(".field-problem")) problem.remove();
@@ -25,6 +27,7 @@ export function showFieldProblems(form, problems) {
   const getKey = (field) => field.dataset.problemKey ?? field.name.replace(/\[\]$/, "");
   const fields = [...form.querySelectorAll(".field :is(input, select, textarea):not([type=hidden])")].filter(getKey);
   const errors = [];
+  if (!isShown(form)) return problems;
   const others = problems.filter((problem) => {
     const field = fields.find((one) => problem.startsWith(getKey(one)) && ":.[".includes(problem[getKey(one).length]));
     if (field) errors.push({ field, message: problem.replace(`${getKey(field)}: `, "") });
@@ -47,8 +50,8 @@ export function showResult(form, state, summary, items = []) {
   result.append(createElement("p", {}, summary));
   if ([summary, ...items].some((text) => text.includes(SESSION_ENDED))) result.append(createLoginAdvice());
   if (items.length) result.append(createElement("ul", {}, ...items.map((item) => createElement("li", {}, item))));
-  // A live update can remove the form while its request is in progress.
-  if (form.isConnected) (form.querySelector("[data-result]") ?? form).append(result);
+  // A live update can remove the form while its request is in progress, and a second Escape closes its dialog.
+  if (isShown(form)) (form.querySelector("[data-result]") ?? form).append(result);
   else announce([summary, ...items].join(" "));
   if (state === "error") result.scrollIntoView({ block: "nearest" });
   return result;

@@ -1,12 +1,13 @@
 /** Uploads the files of a form, with its progress and a button that stops it. */
 
-import { SESSION_ENDED } from "./api.js";
+import { renewSession, SESSION_ENDED } from "./api.js";
 import { createElement } from "./elements.js";
 import { FieldError, uploadedFiles } from "./form_requests.js";
 import { showResult } from "./form_results.js";
 import { hashFile, uploadFile } from "./uploads.js";
 
 const STALL_TIMEOUT_MS = 5_000;
+const DOUBLE_CLICK_MS = 1_000;
 
 /** Shows what an upload is doing, and says so when it has made no progress for a while. */
 class Progress {
@@ -19,6 +20,8 @@ class Progress {
     const result = showResult(form, "pending", "Preparing the upload.");
     const stop = createElement("button", { type: "button", class: "button small" }, "Stop");
     stop.addEventListener("click", () => controller.abort());
+    stop.disabled = true; // It may appear under the pointer, between the clicks of a double click.
+    setTimeout(() => (stop.disabled = false), DOUBLE_CLICK_MS);
     result.classList.add("is-upload");
     result.append(stop);
     this.#text = result.firstChild;
@@ -73,13 +76,14 @@ export async function uploadFiles(form) {
   const errors = [];
   for (const field of locked) field.disabled = true;
   try {
+    await renewSession(); // The user may have logged in again in another tab.
     for (const field of chosen) {
       const files = [];
       for (const file of field.files) {
         try {
           files.push(await upload(field, file, progress, controller.signal));
         } catch (error) {
-          if (controller.signal.aborted) return ["The upload was stopped, and nothing was started."];
+          if (controller.signal.aborted) return ["The upload was stopped, so this request was not sent."];
           if (error.message === SESSION_ENDED || error.isInterruption) return [error.message];
           errors.push(new FieldError(field, `${file.name}: ${error.message}`));
         }

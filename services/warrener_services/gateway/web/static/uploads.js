@@ -5,14 +5,14 @@
  * HTTPS pages, so the algorithm of FIPS 180-4 is implemented here. The gateway verifies the result.
  */
 
-import { getCsrfToken, noteSessionEnd, SESSION_ENDED } from "./api.js";
+import { getCsrfToken, isSessionRejected, SESSION_ENDED } from "./api.js";
 
 const READ_BYTES = 4 * 1024 * 1024;
 const BLOCK_BYTES = 64;
 const RETRY_DELAY_MS = 2000;
 const MAX_TRIES_WITHOUT_PROGRESS = 60;
 const SILENCE_TIMEOUT_MS = 120_000;
-const INTERRUPTED = "The server cannot be reached, so nothing was started. Try again to continue the upload.";
+const INTERRUPTED = "The server cannot be reached, so this request was not sent. Try again to continue the upload.";
 
 function listPrimes(count) {
   const primes = [];
@@ -130,8 +130,7 @@ export async function uploadFile(file, digest, url, onProgress, signal) {
       start = body.missing[digest];
       if (start > receivedBytes) tries = 0;
       receivedBytes = start;
-    } else if (status === 401) {
-      noteSessionEnd();
+    } else if (isSessionRejected(status, body)) {
       throw new Error(SESSION_ENDED);
     } else if (status === 0 || status === 429 || status >= 500) {
       if (++tries > MAX_TRIES_WITHOUT_PROGRESS) throw Object.assign(new Error(INTERRUPTED), { isInterruption: true });
