@@ -115,7 +115,8 @@ class Executor(RemoteExecutor):
         return shlex.quote(super().get_python_executable())
 
     def additional_general_args(self) -> str:
-        return "--quiet host"  # Otherwise a long command line hides the error in the tail of a job's log.
+        # A long command line would hide the error in the tail of a job's log, and one job needs no solver.
+        return "--quiet host --scheduler greedy"
 
     def run_jobs(self, jobs: Sequence[Any]) -> None:
         super().run_jobs(jobs)
