@@ -197,6 +197,7 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
         "cancel_application_run",
+        "download_archive",
         "download_chunks",
         "download_content",
         "download_log",

@@ -78,7 +78,7 @@ class Grid:
 
 
 async def load_sample_grid(
-    gateway: GatewayContext, run: RunView, search: str, offset: int, *, has_function: bool
+    gateway: GatewayContext, run: RunView, search: str, offset: int, *, has_function: bool = False
 ) -> tuple[Grid, int]:
     """Return a page of the samples whose names contain `search`, failed ones first, and the number of all of them."""
     stored = await gateway.read(lambda tx: find_run(tx, run.id))

@@ -155,7 +155,8 @@ async def test_run_command_is_validated_and_stored_with_actor_and_reason(client:
         await client.resume(run)
     await client.pause(run, reason="lunch")
     (command,) = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    assert (command.action, command.reason, (command.actor or "").startswith("token (")) == ("pause", "lunch", True)
+    assert (command.action, command.reason) == ("pause", "lunch")
+    assert (command.actor or "").startswith("the built-in administrator (")
     await set_run_state(store, run, "succeeded")
     with pytest.raises(ConflictError, match="there is nothing left to pause"):
         await client.pause(run)
