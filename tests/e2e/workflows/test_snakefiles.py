@@ -14,6 +14,7 @@ from textwrap import dedent
 import psutil
 import pytest
 
+from tests.support.doc_examples import DOCS, list_examples
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 
@@ -177,6 +178,26 @@ def test_report_is_written_where_asked_and_replaces_no_result(tmp_path) -> None:
 
     assert (tmp_path / "results/report.html").read_text() == "own\n"
     assert "Snakemake Report" in (tmp_path / "report.html").read_text()
+
+
+def test_scheduled_workflow_of_the_guide_can_be_deployed(tmp_path) -> None:
+    snakefile = """
+        rule call:
+            output: "results/calls.vcf"
+            shell: "echo {config[quality]} > {output}"
+    """
+    terminal = create_project(tmp_path, snakefile)
+    (tmp_path / "workflow").mkdir()
+    (tmp_path / "Snakefile").rename(tmp_path / "workflow/Snakefile")
+    (example,) = list_examples(DOCS / "how-to/run-snakemake.md")
+    (tmp_path / "nightly.py").write_text(example.text)
+
+    with terminal.run_up():
+        terminal.check_output("deploy", "nightly.py")
+        terminal.check_output("workflows", "trigger", "nightly")
+        terminal.check_output("status", "last", "--watch")
+
+    assert (tmp_path / "results/calls.vcf").read_text() == "20\n"
 
 
 def test_same_command_resumes_after_ctrl_c(tmp_path) -> None:
