@@ -111,8 +111,8 @@ def is_secret_reference(text: str) -> bool:
     )
 
 
-_SECRET_WORD = r"secret(?!e[sd]?(?![a-z])|ion|or[sy]?(?![a-z])|ome|ase|ing|agog|ar[iy])"  # noqa: S105
-"""Matches `secret`, except in words such as `secreted` and `secretome`."""
+_SECRET_WORD = r"secret(?!(?:e[sd]?|ions?|ory|omes?|ases?|ing|agogues?|ary|aries)(?![a-z]))"  # noqa: S105
+"""Matches `secret`, except in some whole words, such as `secreted` and `secretome`."""
 _NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,20})?(?:e[-+]?[0-9]{1,3})?"
 
 # These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.api.runs import AuditEntryView, RunDetailView
+from warrener.formats.redaction import redact_param, redact_secrets
 from warrener.model.run_states import RunState
 from warrener.model.task_states import TaskState
 from warrener_services.gateway.web import formatting
@@ -99,3 +100,11 @@ def test_templates_do_not_redact_what_the_browser_submits_or_copies():
     values = [found for text in TEMPLATES for found in re.findall(r' (?:value|data-copy)="\{\{(.*?)\}\}', text)]
     assert values
     assert [value for value in values if not value.endswith("| exact ")] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [("secreted", "IL6"), ("secretome_size", "IL6"), ("secretIngest", "***"), ("secretOmega", "***")],
+)
+def test_only_whole_words_are_exempt_from_hiding_a_secret(name: str, expected: str) -> None:
+    assert (redact_param(name, "IL6"), redact_secrets(f"{name}=IL6")) == (expected, f"{name}={expected}")
