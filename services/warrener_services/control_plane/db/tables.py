@@ -508,6 +508,7 @@ tasks = Table(
     _build_range_check("tasks", "priority", maximum=MAX_PRIORITY),
     _build_range_check("tasks", "level", maximum=BOTTOM_LEVEL),
     _build_range_check("tasks", "slots", minimum=1),
+    _build_range_check("tasks", "uncounted_attempts"),
     *(_build_range_check("tasks", column) for column in ("n", "fanout", "unmet_needs", "attempt", "tries", "flags")),
     # Ready tasks of all runs are sorted together, so an error in their sort keys could not be attributed to one run.
     CheckConstraint("minus_path_s <= 0", "tasks_minus_path_s_check"),

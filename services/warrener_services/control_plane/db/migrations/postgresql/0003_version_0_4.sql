@@ -49,7 +49,8 @@ ALTER TABLE runs ADD COLUMN repeats_work BOOLEAN;
 ALTER TABLE runs ADD COLUMN used_variables TEXT;
 
 -- The attempt numbers that users see count only the attempts that have started.
-ALTER TABLE tasks ADD COLUMN uncounted_attempts INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE tasks ADD COLUMN uncounted_attempts INTEGER NOT NULL DEFAULT 0
+    CONSTRAINT tasks_uncounted_attempts_check CHECK (uncounted_attempts BETWEEN 0 AND 2147483647);
 ALTER TABLE attempts ADD COLUMN number INTEGER;
 
 -- A command in the project now stops at its old outputs. Those of deployed workflows and of unfinished runs keep them,

@@ -816,7 +816,8 @@ CREATE TABLE tasks (
     named_pool TEXT,
     changed BIGINT,
     owner TEXT NOT NULL,
-    role TEXT DEFAULT 'task' NOT NULL, uncounted_attempts INTEGER NOT NULL DEFAULT 0,
+    role TEXT DEFAULT 'task' NOT NULL, uncounted_attempts INTEGER NOT NULL DEFAULT 0
+    CONSTRAINT tasks_uncounted_attempts_check CHECK (uncounted_attempts BETWEEN 0 AND 2147483647),
     PRIMARY KEY (run, n),
     CONSTRAINT tasks_state_check CHECK (state = 'waiting' OR state = 'ready' OR state = 'dispatched' OR state = 'queued' OR state = 'running' OR state = 'suspended' OR state = 'unreachable' OR state = 'cancelling' OR state = 'deferred' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled' OR state = 'expired' OR state = 'skipped' OR state = 'upstream_failed'),
     CONSTRAINT tasks_kind_check CHECK (kind = 'env' OR kind = 'stage' OR kind = 'job' OR kind = 'call' OR kind = 'switch' OR kind = 'approve' OR kind = 'wait' OR kind = 'driver'),
