@@ -42,6 +42,9 @@ time.sleep = lambda seconds: select.select([], [], [], seconds)  # The real one 
 from warrener.config.settings import Settings
 from warrener.worker.persistence.spool import WorkerStorage
 from warrener_services.cli.__main__ import main
+from warrener_services.control_plane.db import postgresql
+# Under libfaketime, PostgreSQL's signal handlers see the real date, so its timeouts expire at random.
+postgresql._SHORT_QUERY_SETTINGS["idle_in_transaction_session_timeout"] = "0"
 Settings.store_url = sys.argv.pop()
 put = WorkerStorage.put
 async def put_and_crash(self, entries):
