@@ -25,7 +25,7 @@ x-server: &server
 
 x-warrener: &warrener
   <<: *hardened
-  image: warrener-stack:0.3.0
+  image: warrener-stack:0.4.0
   pull_policy: never # `init` builds it.
   stop_grace_period: 40s # Must be longer than WARRENER_STOP_TIMEOUT.
   read_only: true

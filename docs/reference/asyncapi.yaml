@@ -2,7 +2,7 @@
 asyncapi: 3.0.0
 info:
   title: Warrener
-  version: 0.3.0
+  version: 0.4.0
   description: 'The AMQP contract of Warrener, for programs in any language. See docs/reference/amqp.md. `send` and `receive`
 
     are said from the side of Warrener''s scheduler, gateway and workers: a client sends what Warrener receives.

@@ -33,7 +33,7 @@ from tests.support.waiting import wait_until_sync
 pytestmark = pytest.mark.timeout(1800)
 
 ROOT = CHART.parents[2]
-IMAGE = "registry.example.org/warrener:0.3.0"
+IMAGE = "registry.example.org/warrener:0.4.0"
 PIPELINE = """
 workflow: variants
 tasks:
