@@ -33,6 +33,7 @@ from warrener.messages.signing import MAX_KEY_FILE_BYTES
 from warrener_services.cli.backup_archives import CONTENTS_DIR, BackupArchives, find_previous_backup
 from warrener_services.control_plane.db.backup import (
     back_up_store,
+    has_stored_uploads,
     require_store_unused,
     restore_store,
     verify_store_backup,
@@ -76,7 +77,8 @@ async def create_backup(
     locations of the data that it has left out.
 
     Raises:
-        InvalidRequestError: If the directory already exists, or the backup cannot be written.
+        InvalidRequestError: If the directory already exists, this host lacks the gateway's store, or the backup
+            cannot be written.
         StoreUnavailableError: If the database is unavailable.
     """
     if directory.exists():  # noqa: ASYNC240 - a single stat call
@@ -85,6 +87,7 @@ async def create_backup(
     try:
         temp_dir.mkdir(parents=True, mode=0o700)
         copied = await back_up_store(settings.store_url, temp_dir)
+        await _require_gateway_store(settings)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
         archives = BackupArchives(temp_dir, find_previous_backup(directory.parent))
         archives.create(temp_dir / _GATEWAY_ARCHIVE, settings.gateway_store_dir, ["store"])
@@ -111,13 +114,20 @@ async def create_backup(
     return VerifiedBackup(directory, manifest)
 
 
+async def _require_gateway_store(settings: Settings) -> None:
+    directory = settings.gateway_store_dir
+    if not settings.run_storage and not directory.exists() and await has_stored_uploads(settings.store_url):
+        raise InvalidRequestError(
+            f"no backup was written, because it would lack the uploads and published results: the gateway's store "
+            f"{directory} does not exist. Run the backup on a gateway's host, with the gateway's settings. "
+            "If the store is lost for good, create that directory"
+        )
+
+
 def _list_excluded(settings: Settings) -> list[str]:
     if settings.has_memory_broker:
         return [str(settings.secrets_dir)]
-    excluded = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
-    if not settings.run_storage and not settings.gateway_store_dir.exists():
-        excluded.append("the gateway's content_dir")
-    return excluded
+    return [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
 
 
 def verify_backup(directory: Path) -> VerifiedBackup:

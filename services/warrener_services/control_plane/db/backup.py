@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from sqlalchemy import Connection, func, select, text
+from sqlalchemy import Connection, func, inspect, select, text
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.system.processes import has_file_open, list_pids
@@ -25,7 +25,13 @@ from warrener_services.control_plane.db import migrations
 from warrener_services.control_plane.db.postgresql_dumps import load_dump, verify_dump, write_dump
 from warrener_services.control_plane.db.sqlite import copy_database
 from warrener_services.control_plane.db.store import open_store, parse_database_url
-from warrener_services.control_plane.db.tables import format_creation_key, restore_points, to_microseconds
+from warrener_services.control_plane.db.tables import (
+    format_creation_key,
+    restore_points,
+    to_microseconds,
+    upload_chunks,
+    uploads,
+)
 
 _EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 _MAX_POLLS = 10
@@ -67,6 +73,18 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
         server = await store.find_primary()
     write_dump(server, int(re.split(r"\D", version)[0]), schema, revision, directory / _DUMP_FILE)
     return DatabaseBackupInfo("postgresql", version, revision)
+
+
+async def has_stored_uploads(url: str) -> bool:
+    """Return whether a database of any revision refers to uploads that only the gateway's store has."""
+    async with open_store(url) as store:
+        return await store.read_raw(_has_stored_uploads)
+
+
+def _has_stored_uploads(connection: Connection) -> bool:
+    if inspect(connection).has_table(upload_chunks.name) and connection.scalar(select(upload_chunks.c.digest).limit(1)):
+        return False  # No gateway has moved them out of the database yet.
+    return connection.scalar(select(uploads.c.digest).limit(1)) is not None
 
 
 def verify_store_backup(directory: Path, revision: int) -> None:

@@ -24,7 +24,7 @@ from warrener_services.cli.backup_archives import BackupArchives
 from warrener_services.control_plane.db.backup import restore_store
 from warrener_services.control_plane.db.base import InstallationInfo, Transaction
 from warrener_services.control_plane.db.changes import ChangeSet, RunChanges
-from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow
+from warrener_services.control_plane.db.rows.runs import RunFilter, RunRow, UploadRow
 from warrener_services.control_plane.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener_services.control_plane.db.store import open_store
 
@@ -193,6 +193,20 @@ async def test_seven_backups_have_one_copy_and_each_restores_alone(tmp_path: Pat
     shutil.rmtree(settings.gateway_store_dir)
     await restore_backup(settings, verify_backup(tmp_path / "copy"))
     assert [path.read_bytes() for path in stored] == [CONTENT, CONTENT]
+
+
+async def test_backup_stops_on_a_host_without_the_uploads(settings: Settings, tmp_path: Path) -> None:
+    await accept(settings, "before")
+    await create_backup(settings, tmp_path / "without-uploads")
+    async with open_store(settings.store_url) as store:
+        await store.transact(lambda tx: tx.uploads.register(UploadRow("a", DIGEST, "key", NOW)))
+    with pytest.raises(InvalidRequestError, match=r"the gateway's store \S.* does not exist"):
+        await create_backup(settings, tmp_path / "backup")
+    assert not list(tmp_path.glob("*backup*"))
+
+    store_content(settings.gateway_store_dir, "a")
+    await create_backup(settings, tmp_path / "backup")
+    assert [path.read_bytes() for path in (tmp_path / "backup").rglob(DIGEST)] == [CONTENT]
 
 
 async def test_damaged_content_is_noticed_and_not_passed_on(tmp_path: Path) -> None:
