@@ -31,7 +31,7 @@ MAX_WORKERS = Metric(
 GROUP_ERROR = Metric(
     "warrener_autoscaler_group_error",
     "gauge",
-    "1 while this autoscaler cannot list, start or stop the group's workers, otherwise 0.",
+    "1 from a failure to list, start or stop the group's workers until 30 s have passed without one, otherwise 0.",
     ("group",),
 )
 
