@@ -18,7 +18,7 @@ import structlog
 from hypothesis import given, settings, strategies
 from hypothesis.internal.conjecture import providers
 
-from tests.support import sampling
+from tests.support import sampling, terminal
 from tests.support.isolation import IsolationError, forbid_new_files, isolate_process
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
@@ -85,6 +85,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis would parse every module of the checkout in search of constants. It has no setting for this.
         providers.is_local_module_file = lambda _: False
     share_compiled_statements()
+    terminal.forks_commands = "COVERAGE_PROCESS_START" not in os.environ
 
 
 def pytest_collection() -> None:

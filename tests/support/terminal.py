@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Self
+
+from warrener.core.system.supervision import open_kill_pipe, set_kill_pipe_owner
 
 WARRENER = str(Path(sys.executable).with_name("warrener"))
 _EXCLUDED_VARIABLES = (
@@ -18,6 +24,31 @@ _EXCLUDED_VARIABLES = (
     "PYTHONUNBUFFERED",  # Unbuffered output would hide a missing flush.
     "COLUMNS",  # Output lines would be truncated.
 )
+_COMMAND_FORKS = [sys.executable, "-P", str(Path(__file__).with_name("command_forks.py"))]
+forks_commands = False
+"""Whether `run` and `run_up` use `command_forks` to save CPU time. `conftest.py` sets this."""
+
+
+@cache
+def _start_fork_server() -> str:
+    """Start the server of `command_forks` for the rest of this process, and return its address."""
+    directory = TemporaryDirectory(prefix="warrener-forks-")
+    atexit.register(directory.cleanup)
+    address = f"{directory.name}/socket"
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(address)
+        listener.listen()
+        server = subprocess.Popen(
+            [*_COMMAND_FORKS, "serve", str(listener.fileno())],
+            env=Terminal.create(Path(directory.name)).environment,
+            cwd="/",
+            stdin=subprocess.DEVNULL,
+            pass_fds=[listener.fileno()],
+        )
+    set_kill_pipe_owner(open_kill_pipe(), server.pid)  # In case this process is killed.
+    atexit.register(server.wait)
+    atexit.register(server.kill)
+    return address
 
 
 @dataclass(frozen=True)
@@ -37,7 +68,7 @@ class Terminal:
     def run(self, *args: str, typed: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         """Run a `warrener` command with `typed` as its input. `env` holds additional environment variables."""
         return subprocess.run(
-            [WARRENER, *args], cwd=self.directory, env=self.environment | env, capture_output=True, text=True,
+            self._build_argv(args), cwd=self.directory, env=self.environment | env, capture_output=True, text=True,
             timeout=240, input=typed, check=False,
         )  # fmt: skip
 
@@ -53,10 +84,7 @@ class Terminal:
 
     def start(self, *args: str) -> subprocess.Popen[str]:
         """Start a long-running `warrener` command without waiting for it."""
-        return subprocess.Popen(
-            [WARRENER, *args], cwd=self.directory, env=self.environment, stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT, text=True,
-        )  # fmt: skip
+        return self._open([WARRENER, *args])
 
     @contextmanager
     def start_until(self, text: str, *args: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
@@ -76,7 +104,7 @@ class Terminal:
     @contextmanager
     def run_up(self, *options: str) -> Iterator[str]:
         """Run `warrener up` and yield its startup output. On exit, check that it shuts down gracefully."""
-        up = self.start("up", *options)
+        up = self._open(self._build_argv(["up", *options]))
         try:
             yield wait_until_ready(up)
         finally:
@@ -90,6 +118,17 @@ class Terminal:
         assert up.returncode == 0, rest
         assert "Stopping" in rest
         assert not (self.directory / "state/gateway.sock").exists()
+
+    def _build_argv(self, args: Sequence[str]) -> list[str]:
+        # A server that stays has its own command server, and the tests that want one examine how commands start.
+        if forks_commands and self.environment.get("WARRENER_IDLE_TIMEOUT") == "0":
+            return [*_COMMAND_FORKS, _start_fork_server(), WARRENER, *args]
+        return [WARRENER, *args]
+
+    def _open(self, argv: list[str]) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            argv, cwd=self.directory, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
 
 
 def type_into(argv: Sequence[str], prompt: str, lines: Sequence[str], **options: Any) -> tuple[int, str]:
