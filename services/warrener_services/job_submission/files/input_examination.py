@@ -7,6 +7,7 @@ import json
 import os
 import posixpath
 import re
+import sys
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -785,8 +786,14 @@ class InputExaminer:
         environment = [batch.dispatch.project, "" if host.is_local else host.name, name, str(software.is_function)]
         generation = self._history.get_latest(environment, packages)
         if generation is None:
-            identify = partial(self._history.identify, environment, packages, is_saved=not batch.is_dry_run)
-            generation = await run_in_thread(identify)
+            generation = await run_in_thread(
+                lambda: self._history.identify(
+                    environment,
+                    packages,
+                    is_saved=not batch.is_dry_run,
+                    has_warrener=host.is_local and os.path.realpath(prefix) == os.path.realpath(sys.prefix),
+                )
+            )
         return {PACKAGES_PART + generation.change: generation.id}
 
 
