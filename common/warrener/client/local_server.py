@@ -6,7 +6,7 @@ not been used for a while. The messages on that connection are:
 
     client  {"stop": CONDITION}                   make way; the server exits, or replies that it stays
     client  {"open": N}                           the client needs workers with at least N slots; with 0, it only reads
-    server  {"gateway": URL, ...}                 the server is ready for that
+    server  {"gateway": URL, "version": V, ...}   the server is ready for that
     server  {"error": TEXT, "is_invalid": BOOL}   the server has failed
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"target": SETTINGS, "slots": N}      check a target and start its workers; with 0 slots, only name it
@@ -454,6 +454,19 @@ class LocalServerSession:
             claim.close()
         return record, connection, process
 
+    def _check_version(self, server_version: str | None) -> None:
+        """Refuse to give work to a server of another version. After an upgrade, it cannot even start a job."""
+        from importlib.metadata import version
+
+        if server_version != version("warrener"):
+            assert self.record is not None
+            self._disconnect()
+            step = "run `warrener down`" if self.is_embedded else "stop it, and start it again"
+            raise InvalidSettingsError(
+                f"{self.record.description} on {self.state_dir} runs another version of Warrener; {step}. "
+                "Its unfinished runs can then be resumed"
+            )
+
     def _wait_until_ready(self) -> str | None:
         """Return the gateway's address, or disconnect and return `None` if the server was stopping."""
         assert self._connection is not None and self.record is not None and self.state_dir is not None  # noqa: PT018
@@ -466,6 +479,8 @@ class LocalServerSession:
                 "After an update, it may still be migrating a large database; in that case, try again later"
             ) from None
         if message is not None and "gateway" in message:
+            if self._has_scheduler and self._process is None:
+                self._check_version(message.get("version"))
             self._gateway = str(message["gateway"])
             self.settings = message["settings"]
             if notice := message.get("notice"):

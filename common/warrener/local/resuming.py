@@ -350,16 +350,20 @@ class RunStarter:
         Each release packages Python code in its own way, so equal work does not have an equal tag.
         """
         run = self._find_latest(f"dir:{self._place}", self._workflow.definition.name)
-        if run is None or _get_version_tag() in run.tags:
+        if run is None or _get_version_tag() in run.tags or run.latest_run is not None:
             return
-        is_abandoned = not run.is_finished and self._locks.get_follower(run.key) is Follower.GONE
-        if run.latest_run is None and (is_abandoned or is_interrupted(run)):
+        if is_interrupted(run) or (not run.is_finished and self._locks.get_follower(run.key) is Follower.GONE):
             self._retire_abandoned()
-            raise ConflictError(
-                f"run {run.id} of {run.workflow} was interrupted under another version of Warrener, so this one cannot "
-                f"tell whether it is the same work. To continue it: warrener rerun {run.id} --watch. To start again, "
-                "and repeat its finished calls, add --force"
-            )
+            event, command = "interrupted", f"rerun {run.id} --watch"
+        elif not run.is_finished:
+            event, command = "started", f"resume {run.id}" if run.paused_at else f"status {run.id} --watch"
+        else:
+            return
+        raise ConflictError(
+            f"run {run.id} of {run.workflow} was {event} under another version of Warrener, so this one cannot tell "
+            f"whether it is the same work. To continue it: warrener {command}. To start again, and repeat its "
+            "finished calls, add --force"
+        )
 
     def _can_continue(self, run: RunDetailView) -> bool:
         """Return whether a run of the same work has a result that no command has reported yet."""

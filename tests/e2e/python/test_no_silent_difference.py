@@ -280,19 +280,38 @@ def test_logging_that_cannot_reach_a_task_stores_no_record_of_a_library(terminal
     assert "hunter2" not in log.stdout + log.stderr
 
 
-def test_run_that_another_version_has_left_is_not_started_again(terminal: Terminal, tmp_path: Path) -> None:
-    flow = "from warrener import sleep, workflow\n@workflow\ndef upgraded():\n    sleep({})"
+EARLIER_COMMAND = """
+from warrener.local import resuming
+from warrener_services.cli.__main__ import main
+resuming._get_version_tag = lambda: "warrener:0.0.1"
+main()
+"""
+
+
+@pytest.mark.parametrize(("options", "event"), [([], "interrupted"), (["--detach"], "started")])
+def test_run_that_another_version_has_left_is_not_started_again(
+    terminal: Terminal, tmp_path: Path, options: list[str], event: str
+) -> None:
+    flow = f"from warrener import sleep, workflow\n@workflow\ndef {event}():\n    sleep({{}})"
     (tmp_path / "flow.py").write_text(flow.format("'1h'"))
+    argv = [sys.executable, "-P", "-c", EARLIER_COMMAND, "run", "flow.py", *options]
+    with subprocess.Popen(argv, cwd=tmp_path, env=terminal.environment) as command:
+        wait_until_sync(lambda: "running" in terminal.run("runs", "--workflow", event).stdout)
+        command.kill()
+    (tmp_path / "flow.py").write_text(flow.format(0))
+    refusal = terminal.run("run", "flow.py").stderr
+    assert f"{event} under another version" in refusal
+    terminal.check_output("run", "flow.py", "--force")
+    terminal.run("cancel", refusal.partition("warrener: run ")[2].split()[0])
+
+
+def test_server_of_another_version_gets_no_work(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "w.yaml").write_text("workflow: w\ntasks: {a: {shell: 'true'}}")
     metadata = tmp_path / "earlier/warrener-0.0.1.dist-info"
     metadata.mkdir(parents=True)
     (metadata / "METADATA").write_text("Name: warrener\nVersion: 0.0.1\n")
-    earlier = Terminal(tmp_path, terminal.environment | {"PYTHONPATH": str(metadata.parent)})
-    with earlier.start("run", "flow.py") as command:
-        wait_until_sync(lambda: "running" in terminal.run("runs", "--workflow", "upgraded").stdout)
-        command.kill()
-    (tmp_path / "flow.py").write_text(flow.format(0))
-    assert "interrupted under another version" in terminal.run("run", "flow.py").stderr
-    terminal.check_output("run", "flow.py", "--force")
+    done = terminal.run("run", "w.yaml", PYTHONPATH=str(metadata.parent))
+    assert (done.returncode, "runs another version of Warrener; stop it" in done.stderr) == (2, True), done.stderr
 
 
 def test_variable_of_the_caller_is_in_no_file_while_a_job_runs(terminal: Terminal, tmp_path: Path) -> None:

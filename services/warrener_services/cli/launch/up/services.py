@@ -11,6 +11,7 @@ from contextvars import copy_context
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from importlib import import_module
+from importlib.metadata import version
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -57,6 +58,8 @@ if TYPE_CHECKING:  # The embedded server does not need these modules, and a user
     from warrener.worker.functions.worker import Worker
 
 _SERVICES = ("scheduler", "gateway")
+_VERSION = version("warrener")
+"""It is read once, because another version may be installed while the server runs."""
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _RUN_CHANGE_PAUSE_S = 0.25
 """Changes to runs that follow each other more closely are handled together."""
@@ -295,7 +298,12 @@ class _OnDemandServices:
             "site": self.settings.site,
             "site_dir": str(self.settings.site_dir.absolute()),
         }
-        return {"gateway": self.settings.listen_url, "settings": shared, "has_interrupted_runs": has_interrupted_runs}
+        return {
+            "gateway": self.settings.listen_url,
+            "version": _VERSION,
+            "settings": shared,
+            "has_interrupted_runs": has_interrupted_runs,
+        }
 
 
 @asynccontextmanager
