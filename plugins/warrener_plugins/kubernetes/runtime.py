@@ -40,7 +40,10 @@ _STAGING_MODULES: Final = (
     "_strptime",
 )
 _LIST_MODULES: Final = """\
-import json, sys
+import sys
+if sys.version_info >= (3, 15):  # Otherwise a module that the standard library imports lazily would be missing.
+    sys.set_lazy_imports_filter(lambda *_: False)
+import json
 sys.path[:] = json.loads(sys.argv[1])
 for name in sys.argv[2:]:
     __import__(name)
