@@ -158,7 +158,8 @@ class JobFiles(JobStorage):
                 rest = self.host.defer_fill(dispatch.ref, dispatch.project, plan)
             else:
                 await self._fill(dispatch, plan, files)
-            mounts = self._list_mounts(dispatch, apply_default_image(spec, self.default_image), plan.inputs, directory)
+            confined = apply_default_image(spec, self.default_image)
+            mounts = self._list_mounts(dispatch, confined, plan.inputs, directory)
             if directory is not None:
                 if swaps_outputs:
                     delivered = [e.path for e in resolved.entries if e.kind != "directory" and not e.source]
@@ -166,7 +167,7 @@ class JobFiles(JobStorage):
                     await run_in_thread(self.swaps.begin, dispatch, spec, directory, upstream, delivered)
                 versions = self.open_versions(dispatch)
                 mounts += await run_in_thread(
-                    self._enter_project, dispatch, spec, directory, resolved.entries, versions
+                    self._enter_project, dispatch, confined, directory, resolved.entries, versions
                 )
             return Staged(mounts, rest)
 
