@@ -257,6 +257,7 @@ def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
             client.submit(workflow, owner="eve")
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
-        assert "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/t")
+        advice = "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem"
+        wait_until_sync(lambda: terminal.check_output("why", f"{waiting.id}/t"), lambda reason: advice in reason)
         client.pause("target/hpc")
         wait_until_sync(lambda: any(worker.state == "drained" for worker in client.list_workers()))

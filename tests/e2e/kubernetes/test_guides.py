@@ -230,7 +230,7 @@ def test_helm_guide(
     guide.write("small.yaml", json.dumps(overrides))
     guide.write("installation.yaml", installation.replace("run_retention: 90d, ", ""))
     guide.write("reads.txt", "TTAG")
-    connect = _follow_notes(guide, guide.run(upgrade), release.stack)
+    connect = _follow_notes(guide, guide.run(f"{upgrade} --set confirm=true"), release.stack)
     assert (guide.directory / "results/calls.txt").read_text().startswith("TTAG on wr-")
     settings = json.loads(guide.run(f"{connect}\nwarrener admin get settings --json"))
     assert [setting["name"] for setting in settings] == ["dead_letter_retention"]

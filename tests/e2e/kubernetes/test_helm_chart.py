@@ -109,7 +109,7 @@ def run_workflow(release: Release, terminal: Terminal, source: str) -> Iterator[
             yield
             connection.sendall(b"done")
     terminal.check_output("status", run, "--watch")
-    assert "hello 12 done" in terminal.check_output("logs", f"{run}/show")
+    wait_until_sync(lambda: terminal.check_output("logs", f"{run}/show"), lambda log: "hello 12 done" in log)
 
 
 async def test_install_run_upgrade_and_uninstall(release: Release, postgresql_url: str, tmp_path: Path) -> None:
