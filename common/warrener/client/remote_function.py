@@ -113,12 +113,24 @@ def _find_shared_function(function: WorkerFunction, once: bool, fields: str) -> 
         return None
 
 
+_OPTION_TYPES = {"in_flight": int, "once": bool, "task": Mapping}
+
+
 def split_options(function: WorkerFunction, keywords: Arguments, *names: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the arguments among some keywords, and the options. A parameter of a task goes before an option."""
+    """Return the arguments among some keywords, and the options. A parameter of a task goes before an option.
+
+    Raises:
+        TypeError: If a keyword is a parameter of the task, but its value would also suit the option.
+    """
     options = {name: keywords[name] for name in names if name in keywords}
     if options and isinstance(function, TaskFunction):
         parameters = read_signature(function.function).parameters
-        options = {name: value for name, value in options.items() if name not in parameters}
+        for name in options.keys() & parameters:
+            if isinstance(options.pop(name), _OPTION_TYPES[name]):
+                raise TypeError(
+                    f"{name} is both an option and a parameter of {function.__name__}; use submit_call, with "
+                    f"{name}=… for the option, or kwargs={{{name!r}: …}} for the parameter"
+                )
     return {name: value for name, value in keywords.items() if name not in options}, options
 
 

@@ -398,6 +398,12 @@ def test_callback_of_a_future_can_exit_or_wait_for_a_call(client: Client, up: Up
     assert (up.directory / "chained").read_text() == "1\n"
 
 
+@pytest.mark.parametrize("keywords", [{"once": True}, {"task": {"retries": 1}}])
+def test_keyword_that_suits_an_option_and_a_parameter_is_refused(client: Client, sums: Any, keywords: Any) -> None:
+    with pytest.raises(TypeError, match="is both an option and a parameter of repeat_back; use submit_call"):
+        client.call(sums.repeat_back, **keywords)
+
+
 def test_another_client_reads_and_cancels_a_call_by_its_id(client: Client, up: UpProcess, sums: Any) -> None:
     with Client(up.gateway) as first:
         done = first.call(sums.repeat_back, date.max, b"a", task="own").id
