@@ -150,8 +150,8 @@ class ObservedTraffic:
         if row is not None:
             n = self.traffic.sent[run].request.run.params["n"]
             some = [
-                [task.name, task.kind, task.state, task.attempt, json.loads(task.output or "null"), task.cause]
-                for task in tasks
+                [t.name, t.kind, t.state, t.attempt, json.loads(t.output or "null"), t.cause, t.uncounted_attempts]
+                for t in tasks
             ]
             self.history.append("stored", run=run, key=row.key, state=row.state, n=n, tasks=some)
 
