@@ -91,7 +91,7 @@ def test_invalid_workflow_is_rejected_with_file_and_line(offline: MistakeTermina
 
 def test_empty_binary_or_missing_workflow_file_is_reported(offline: MistakeTerminal) -> None:
     assert "is empty" in offline.run_expecting_error("submit", offline.write_file("empty.yaml", ""))
-    assert "UTF-8" in offline.run_expecting_error("submit", offline.write_file("binary.yaml", b"workflow: \xff\xfe"))
+    assert "UTF-8" in offline.run_expecting_error("submit", offline.write_file("binary.yaml", b"name: \0\1\xff\0"))
     assert "is a directory" in offline.run_expecting_error("submit", ".")
     assert "No such file" in offline.run_expecting_error("submit", "nowhere.yaml")
 

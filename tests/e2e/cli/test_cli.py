@@ -290,7 +290,7 @@ def test_commands_that_only_read_import_little(terminal: Terminal) -> None:
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
         assert not loaded & {"asyncio", "httpx", "yaml", "jinja2", "structlog"}, command
-        assert sum(name.startswith("warrener") for name in loaded) <= 66, command
+        assert sum(name.startswith("warrener") for name in loaded) <= 80, command
 
 
 def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:

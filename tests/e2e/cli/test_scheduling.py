@@ -104,7 +104,7 @@ def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Termina
 
 def test_why_explains_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
     (directory / "strict.yaml").write_text("policy:\n  classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
-    terminal.check_output("admin", "apply", "strict.yaml")
+    terminal.check_output("admin", "apply", "strict.yaml", "--yes")
     description = "strict reserves leave only 3 of the 4 slots of task queue job, and the task needs 4"
     write(directory, "slots: 4")
     run = terminal.submit("one.yaml").split()[0]
