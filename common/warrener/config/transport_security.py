@@ -100,15 +100,18 @@ def create_https_context() -> ssl.SSLContext:
 
     import certifi
 
+    from warrener.core.tls import create_system_tls_context
+
     file = os.environ.get("SSL_CERT_FILE") or None
     directory = os.environ.get("SSL_CERT_DIR") or None
+    if not file and not directory:
+        context = create_system_tls_context()
+        context.load_verify_locations(certifi.where())
+        return context
     try:
-        context = ssl.create_default_context(cafile=file, capath=directory)
+        return ssl.create_default_context(cafile=file, capath=directory)
     except OSError as error:
         raise InvalidSettingsError(f"SSL_CERT_FILE: cannot load certificates from {file}: {error.strerror}") from None
-    if not file and not directory:
-        context.load_verify_locations(certifi.where())
-    return context
 
 
 def _get_scheme(url: str) -> str:

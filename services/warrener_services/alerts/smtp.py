@@ -22,6 +22,7 @@ from urllib.parse import unquote, urlsplit
 from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.tls import create_system_tls_context
 from warrener.formats.field_types import validate_email_address
 from warrener.formats.redaction import redact_secrets
 from warrener.model.alerts import to_single_line
@@ -125,7 +126,7 @@ def read_secret_file(path: Path, variable: str) -> str:
 def create_tls_context(ca: Path | None) -> ssl.SSLContext:
     """Create a TLS context that verifies certificates against the given CA file, or else the system's CAs."""
     try:
-        return ssl.create_default_context(cafile=None if ca is None else str(ca))
+        return create_system_tls_context() if ca is None else ssl.create_default_context(cafile=ca)
     except (OSError, ssl.SSLError) as error:
         raise InvalidSettingsError(f"WARRENER_MAIL_CA: {ca} cannot be read as PEM certificates: {error}") from error
 

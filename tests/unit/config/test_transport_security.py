@@ -84,6 +84,15 @@ def test_certificate_file_replaces_the_default_authorities(tmp_path: Path, monke
     assert len(create_https_context().get_ca_certs()) == 1
 
 
+def test_authority_of_the_system_is_trusted_by_any_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    monkeypatch.setattr("warrener.core.tls._SYSTEM_BUNDLES", [str(tmp_path / "ca.pem")])
+    before = len(create_https_context().get_ca_certs())
+    CertificateAuthority(tmp_path)
+    assert len(create_https_context().get_ca_certs()) == before + 1
+
+
 async def test_doctor_lists_the_connections_that_rely_on_a_trusted_network() -> None:
     assert await check_encryption(Settings()) == []
     findings = await check_encryption(Settings(broker="amqps://b", store="postgresql://db/d", trust_network=True))

@@ -30,11 +30,19 @@ from warrener.broker.rabbitmq.lenient_decoding import install_lenient_decoders
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError
+from warrener.core.tls import create_system_tls_context
 from warrener.formats.redaction import URL_ENCODING_HINT, has_unencoded_password
 
 _URL_FORMAT_HINT = (
     "use amqp://user:password@host:port/vhost, or for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"
 )
+
+
+def create_connection(url: URL) -> Connection:
+    """Return an unopened connection. With TLS, it trusts the system's authorities unless the URL has TLS options."""
+    has_options = any(name in url.query for name in ("cafile", "capath", "cadata", "certfile", "no_verify_ssl"))
+    uses_defaults = url.scheme == "amqps" and not has_options
+    return Connection(url, ssl_context=create_system_tls_context() if uses_defaults else None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +183,7 @@ class ReconnectingConnection(Generic[T]):
         """Open one connection and keep it until it is lost."""
         # Create the object before connecting, so that it can be closed even if connecting fails. An unclosed connection
         # tries to close itself when it is garbage collected, which can happen in any thread.
-        connection = Connection(self._urls[self._node_index % len(self._urls)])
+        connection = create_connection(self._urls[self._node_index % len(self._urls)])
         try:
             async with asyncio.timeout(min(self._timeout_s, _CONNECT_TIMEOUT_S)):
                 await connection.connect()

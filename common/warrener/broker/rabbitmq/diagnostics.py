@@ -19,7 +19,14 @@ from yarl import URL
 
 from warrener.broker.permissions import BrokerPermissions, get_user_permissions
 from warrener.broker.rabbitmq.channels import open_channel
-from warrener.broker.rabbitmq.connection import BrokerNodes, describe_alarm, get_transport, is_blocked, parse_broker_url
+from warrener.broker.rabbitmq.connection import (
+    BrokerNodes,
+    create_connection,
+    describe_alarm,
+    get_transport,
+    is_blocked,
+    parse_broker_url,
+)
 from warrener.broker.rabbitmq.errors import describe_error, get_missing_exchange, translate_errors
 from warrener.broker.rabbitmq.topology import probe_exchange
 from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES, get_upstream_exchange
@@ -90,7 +97,7 @@ async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnos
 
 async def _diagnose_node(url: URL, queues: Sequence[str]) -> BrokerDiagnostics | BrokerUnavailableError:
     address = BrokerNodes([url]).display_address
-    connection = aio_pika.Connection(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
+    connection = create_connection(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
     try:
         with translate_errors(f"no connection to the broker at {address}"):
             async with asyncio.timeout(_TIMEOUT_S):

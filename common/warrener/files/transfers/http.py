@@ -30,6 +30,7 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
+from warrener.core.tls import create_system_tls_context
 from warrener.files.transfers.address_checks import Resolver, is_allowed_host, resolve_allowed_addresses, resolve_host
 from warrener.files.transfers.busy_servers import BUSY_STATUSES, BusyServerWait
 from warrener.files.transfers.content_encoding import DecodingError, decode_body, list_encodings
@@ -298,7 +299,7 @@ class RestrictedHttpClient:
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context()
+        return create_system_tls_context()
 
 
 def is_temporary_failure(response: httpx.Response) -> bool:

@@ -14,7 +14,6 @@ import pwd
 import shlex
 import shutil
 import socket
-import ssl
 import stat
 import subprocess
 import time
@@ -30,6 +29,7 @@ import psutil
 
 from warrener.api.admin import ObjectChange
 from warrener.core.errors import InvalidRequestError, UnavailableError
+from warrener.core.tls import create_system_tls_context
 from warrener.fs.locks import hold_lock
 from warrener.fs.safe_io import open_atomic_writer, open_directory
 from warrener_services.cli.installation import units as layout
@@ -187,7 +187,7 @@ class HostUpdate:
         address = server, layout.BROKER_TLS_PORT
         try:
             with socket.create_connection(address, timeout=20) as connection:
-                ssl.create_default_context().wrap_socket(connection, server_hostname=server).close()
+                create_system_tls_context().wrap_socket(connection, server_hostname=server).close()
         except OSError as error:
             raise UnavailableError(
                 f"cannot connect to the broker at {server}:{address[1]}: {error}. Open that port, and add a private "

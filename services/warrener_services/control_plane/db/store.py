@@ -33,6 +33,7 @@ from warrener.core.errors import (
     StoreUnavailableError,
     explain_connection_error,
 )
+from warrener.core.tls import find_system_bundle
 from warrener.formats.redaction import has_unescaped_at_sign, split_host_list
 from warrener_services.control_plane.db import migrations
 from warrener_services.control_plane.db.backend import DatabaseBackend, PendingDatabaseWrite, T, TransactionMode
@@ -102,7 +103,8 @@ def _resolve_system_certificates(url: URL) -> URL:
     import ssl
 
     paths = ssl.get_default_verify_paths()
-    return url.update_query_dict({"sslrootcert": paths.cafile or paths.openssl_cafile, "sslmode": "verify-full"})
+    bundle = find_system_bundle() or paths.cafile or paths.openssl_cafile
+    return url.update_query_dict({"sslrootcert": bundle, "sslmode": "verify-full"})
 
 
 class SqlStore(AsyncCloseable):

@@ -15,7 +15,6 @@ import asyncio
 import copy
 import hashlib
 import re
-import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
@@ -31,6 +30,7 @@ import httpx
 from warrener.config.http_clients import create_http_client
 from warrener.config.settings import DEFAULT_STAGE_MAX_WAIT
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
+from warrener.core.tls import create_system_tls_context
 from warrener.files.transfers.address_checks import Resolver, resolve_host
 from warrener.files.transfers.base import (
     MAX_CLOCK_SKEW_S,
@@ -125,7 +125,7 @@ class HttpTransfer(Transfer):
 
     def _create_client(self) -> httpx.AsyncClient:
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
-        return create_http_client(ssl.create_default_context(), timeout)
+        return create_http_client(create_system_tls_context(), timeout)
 
     async def find_version(self, location: str) -> tuple[int | None, str] | None:
         with suppress(
