@@ -34,7 +34,8 @@ def write() -> Path:
 
 @task(inputs=[], cache=True)
 def read(path: Path) -> str:
-    return duckdb.sql("SELECT * FROM read_csv('value.csv', header=false)").fetchall()[0][0] + path.read_text()
+    query = "SELECT * FROM read_csv('NAME', header=false)".replace("NAME", "vsc.eulav"[::-1])
+    return duckdb.sql(query).fetchall()[0][0] + path.read_text()
 
 @workflow(publish="out")
 def flow():

@@ -200,7 +200,7 @@ def _check_deleted_fields_leave_no_trace(server: SystemdHost) -> None:
     file["pools"]["genomics"]["settings"]["labels"] = ["ssd"]
     file["limits"] = {"gpu": 1}
     server.run("warrener admin apply -", json.dumps(file))
-    assert "limit/gpu deleted" in server.run(APPLY)
+    assert "limit/gpu deleted" in server.run(f"{APPLY} --yes")
     assert server.run(list_files) == before
 
 

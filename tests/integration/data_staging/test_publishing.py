@@ -124,7 +124,8 @@ async def test_bucket_follows_the_same_rules(testbed: Testbed, bucket) -> None:
                 re.sub(r".*/r/(\.warrener/backups/)[^/]*/|.*/r/", r"\1", url): await read_file(s3, url) for url in urls
             }
 
-    testbed.settings["stage_roots"], publish = bucket.url, {"to": f"{bucket.url}/r", "files": ["calls/"]}
+    testbed.settings["stage_roots"] = bucket.url
+    publish = {"to": f"{bucket.url}/r", "files": ["calls/"], "mirror": True}
     bucket.write("r/calls/a.vcf", b"mine")
     bucket.write("r/calls/notes", b"notes")
     await testbed.stage(publish=publish)
