@@ -29,7 +29,8 @@ _LIBRARIES = ("httpcore", "httpx", "uvicorn", "uvloop")
 def stand_in(address: str, argv: list[str]) -> None:
     """Run a command in a child of the server, or else become that command."""
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(address)
+        if connection.connect_ex(f"\0{address}"):  # The server is out of reach from another network namespace.
+            os.execv(argv[0], argv)
         data = marshal.dumps((argv, dict(os.environ), str(os.getpid()), entry_point.describe_process()))
         connection.sendall(len(data).to_bytes(entry_point.NUMBER_BYTES) + data)
         if (child := int.from_bytes(connection.recv(entry_point.NUMBER_BYTES), signed=True)) > 0:
@@ -41,6 +42,7 @@ def serve(listener: socket.socket) -> None:
     """Fork a child for each connection. Only a child returns, after it has become ready to run its command."""
     import gc
 
+    from warrener.core.system.sockets import get_peer_user
     from warrener_services.cli.launch import command_server
 
     gc.disable()
@@ -52,6 +54,9 @@ def serve(listener: socket.socket) -> None:
     signal.signal(signal.SIGCHLD, lambda *_: command_server._reap_children(connections))
     while True:
         connection = listener.accept()[0]
+        if get_peer_user(connection) != os.geteuid():
+            connection.close()
+            continue
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
         if (child := os.fork()) == 0:
             for inherited in (listener, *connections.values()):

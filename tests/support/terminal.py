@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import secrets
 import signal
 import socket
 import subprocess
@@ -13,7 +14,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Self
 
 from warrener.core.system.supervision import open_kill_pipe, set_kill_pipe_owner
@@ -32,15 +32,13 @@ forks_commands = False
 @cache
 def _start_fork_server() -> str:
     """Start the server of `command_forks` for the rest of this process, and return its address."""
-    directory = TemporaryDirectory(prefix="warrener-forks-")
-    atexit.register(directory.cleanup)
-    address = f"{directory.name}/socket"
+    address = f"warrener-forks-{secrets.token_hex()}"
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(address)
+        listener.bind(f"\0{address}")  # It has no file, which a test's cleanup could delete.
         listener.listen()
         server = subprocess.Popen(
             [*_COMMAND_FORKS, "serve", str(listener.fileno())],
-            env=Terminal.create(Path(directory.name)).environment,
+            env=Terminal.create(Path("/nonexistent")).environment,
             cwd="/",
             stdin=subprocess.DEVNULL,
             pass_fds=[listener.fileno()],

@@ -296,8 +296,10 @@ def test_run_that_another_version_has_left_is_not_started_again(
     (tmp_path / "flow.py").write_text(flow.format("'1h'"))
     argv = [sys.executable, "-P", "-c", EARLIER_COMMAND, "run", "flow.py", *options]
     with subprocess.Popen(argv, cwd=tmp_path, env=terminal.environment) as command:
-        wait_until_sync(lambda: "running" in terminal.run("runs", "--workflow", event).stdout)
-        command.kill()
+        try:
+            wait_until_sync(lambda: "running" in terminal.run("runs", "--workflow", event).stdout)
+        finally:
+            command.kill()
     (tmp_path / "flow.py").write_text(flow.format(0))
     refusal = terminal.run("run", "flow.py").stderr
     assert f"{event} under another version" in refusal
