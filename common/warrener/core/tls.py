@@ -10,11 +10,11 @@ if TYPE_CHECKING:
     import ssl
 
 _SYSTEM_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
-"""Where the families of Debian and Red Hat keep them."""
+"""The CA bundles of Debian, Red Hat and the distributions that derive from them."""
 
 
 def find_system_bundle() -> str | None:
-    """Return the file with the system's authorities, unless there is none or a variable of OpenSSL names others."""
+    """Return the system's CA bundle, unless there is none, or SSL_CERT_FILE or SSL_CERT_DIR is set."""
     if os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR"):
         return None
     return next((path for path in _SYSTEM_BUNDLES if Path(path).is_file()), None)

@@ -354,9 +354,11 @@ class RunStarter:
             return
         if is_interrupted(run) or (not run.is_finished and self._locks.get_follower(run.key) is Follower.GONE):
             self._retire_abandoned()
-            event, command = "interrupted", f"rerun {run.id} --watch"
+            event = "interrupted"
+            command = f"rerun {run.id} --watch"
         elif not run.is_finished:
-            event, command = "started", f"resume {run.id}" if run.paused_at else f"status {run.id} --watch"
+            event = "started"
+            command = f"resume {run.id}" if run.paused_at else f"status {run.id} --watch"
         else:
             return
         raise ConflictError(
