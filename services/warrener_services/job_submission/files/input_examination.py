@@ -263,6 +263,8 @@ class InputExaminer:
         self._files = files
         self._copies = _CopyMeter(files.host)
         self._history = PackageHistory(files.stores.site)
+        self._environments: dict[tuple[str, str], tuple[str, list[str], dict[str, str]]] = {}
+        """The directory, the name in the history and the packages of each local environment, by its part of a key."""
         self._project_root = str(files.stores.site.root.absolute()).rpartition("/.warrener/")[0]
 
     async def resolve(
@@ -570,7 +572,8 @@ class InputExaminer:
             new = {name: part for name, part in new.items() if name not in added}
         # The digests from database format 1 (version 0.2) do not cover the packages.
         without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]
-        if recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages))):
+        is_same = recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages)))
+        if is_same or recorded.input_digest in await run_in_thread(self._list_digests_before_upgrade, new):
             return ""
         return describe_file_change(old, new) or "a program, package, variable or object that it uses changed"
 
@@ -786,15 +789,27 @@ class InputExaminer:
         environment = [batch.dispatch.project, "" if host.is_local else host.name, name, str(software.is_function)]
         generation = self._history.get_latest(environment, packages)
         if generation is None:
-            generation = await run_in_thread(
-                lambda: self._history.identify(
-                    environment,
-                    packages,
-                    is_saved=not batch.is_dry_run,
-                    has_warrener=host.is_local and os.path.realpath(prefix) == os.path.realpath(sys.prefix),
-                )
-            )
+            identify = partial(self._history.identify, environment, packages, is_saved=not batch.is_dry_run)
+            generation = await run_in_thread(identify)
+        if host.is_local:
+            self._environments[PACKAGES_PART + generation.change, generation.id] = prefix, environment, packages
         return {PACKAGES_PART + generation.change: generation.id}
+
+    def _list_digests_before_upgrade(self, parts: Mapping[str, str]) -> list[str]:
+        """Return the digests that some parts had before an upgrade of Warrener replaced packages. This blocks.
+
+        Such an upgrade must not repeat the finished work of a chain. A new run does not get those results.
+        """
+        digests = []
+        for name, value in parts.items() & self._environments.keys():
+            prefix, environment, packages = self._environments[name, value]
+            if Path(prefix).resolve() == Path(sys.prefix).resolve():
+                others = {key: part for key, part in parts.items() if key != name}
+                digests += [
+                    _hash(sorted((others | {PACKAGES_PART + earlier.change: earlier.id}).items()))
+                    for earlier in self._history.list_replaced_by_warrener(environment, packages)
+                ]
+        return digests
 
 
 def _is_new_job(query: InputQuery) -> bool:

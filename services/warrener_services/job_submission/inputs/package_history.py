@@ -3,8 +3,7 @@
 A digest of the packages would change with each addition. A site therefore remembers the *generations* of each
 environment. A generation has a random ID, and all packages that jobs have seen under that ID. An environment belongs
 to a generation while it has all of those in the same versions. So every result under an ID was computed with packages
-that the environment still has. The exception is a package that an upgrade of Warrener had to replace in the environment
-that both share. That upgrade must not repeat finished work, so the generation goes on with the new version.
+that the environment still has.
 
 Hosts that keep their files in a bucket share no directory in which they could agree on an ID. They use a digest.
 """
@@ -51,25 +50,22 @@ class PackageHistory:
         latest = self._latest.get(tuple(environment))
         return latest if latest is not None and latest.packages == packages else None
 
-    def identify(
-        self, environment: Sequence[str], packages: dict[str, str], *, is_saved: bool, has_warrener: bool = False
-    ) -> Generation:
+    def identify(self, environment: Sequence[str], packages: dict[str, str], *, is_saved: bool) -> Generation:
         """Return the generation to which an environment belongs now. This blocks.
 
         Args:
             environment: What distinguishes it from others, such as its project, host and directory.
             packages: Its packages.
             is_saved: False for a dry run, which changes nothing.
-            has_warrener: Whether it is the environment of this process.
 
         Raises:
             OSError: If the history cannot be written.
         """
         if self._site.storage:
             return Generation(_hash(packages), "", packages)
-        path = self._site.packages_dir / f"{_hash(environment)}.json"
+        path = self._get_path(environment)
         if not is_saved:
-            return _advance(self._read(path), packages, has_warrener=has_warrener)[-1]
+            return _advance(self._read(path), packages)[-1]
         path.parent.mkdir(parents=True, exist_ok=True)
         with (
             open_directory(path.parent) as directory,
@@ -77,12 +73,29 @@ class PackageHistory:
             hold_lock(lock),
         ):
             before = self._read(path)
-            after = _advance(before, packages, has_warrener=has_warrener)
+            after = _advance(before, packages)
             if after != before:
                 write_atomically(directory, path.name, json.dumps(after).encode(), mode=0o666, sync=True)
                 os.fsync(directory)
         self._latest[tuple(environment)] = after[-1]
         return after[-1]
+
+    def list_replaced_by_warrener(self, environment: Sequence[str], packages: Mapping[str, str]) -> list[Generation]:
+        """Return the generations that differ from some packages only in versions that Warrener cannot use. This blocks.
+
+        If Warrener is installed in that environment, it was its own upgrade that ended these generations.
+        """
+        from warrener_services.job_submission.inputs.own_requirements import is_ruled_out
+
+        found = []
+        for generation in () if self._site.storage else self._read(self._get_path(environment)):
+            changed = generation.packages.items() - packages.items()
+            if changed and all(name in packages and is_ruled_out(name, version) for name, version in changed):
+                found.append(generation)
+        return found
+
+    def _get_path(self, environment: Sequence[str]) -> Path:
+        return self._site.packages_dir / f"{_hash(environment)}.json"
 
     def _read(self, path: Path) -> list[Generation]:
         try:
@@ -92,23 +105,15 @@ class PackageHistory:
             return []
 
 
-def _advance(history: Sequence[Generation], packages: dict[str, str], *, has_warrener: bool) -> list[Generation]:
+def _advance(history: Sequence[Generation], packages: dict[str, str]) -> list[Generation]:
     """Return a history that ends with the generation of these packages."""
     matches = [generation for generation in history if generation.packages.items() <= packages.items()]
-    if not matches and history and has_warrener and _has_only_forced_changes(history[-1].packages, packages):
-        matches = [history[-1]]
     if not matches:
         change = describe_package_change(history[-1].packages, packages) if history else ""
         return [*history, Generation(secrets.token_hex(16), change, packages)][-_MAX_GENERATIONS:]
     latest = matches[-1]
     others = [generation for generation in history if generation is not latest]
     return [*others, latest._replace(packages=packages)]
-
-
-def _has_only_forced_changes(before: Mapping[str, str], after: Mapping[str, str]) -> bool:
-    from warrener_services.job_submission.inputs.own_requirements import is_ruled_out
-
-    return all(name in after and is_ruled_out(name, version) for name, version in before.items() - after.items())
 
 
 def _hash(value: Sequence[str] | Mapping[str, str]) -> str:

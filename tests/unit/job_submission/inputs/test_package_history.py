@@ -17,12 +17,11 @@ ENVIRONMENT = ["default", "", ".venv"]
 PACKAGES = st.dictionaries(st.sampled_from("abc"), st.sampled_from("12"), min_size=1)
 
 
-def identify_each(states: list[dict[str, str]], *, has_warrener: bool = False) -> list[str]:
+def identify_each(states: list[dict[str, str]]) -> list[str]:
     """Return the IDs that a new worker gives to each state of an environment."""
     with tempfile.TemporaryDirectory() as directory:
         site = SiteLayout("site", Path(directory))
-        options = {"is_saved": True, "has_warrener": has_warrener}
-        return [PackageHistory(site).identify(ENVIRONMENT, state, **options).id for state in states]
+        return [PackageHistory(site).identify(ENVIRONMENT, state, is_saved=True).id for state in states]
 
 
 @given(st.lists(PACKAGES, max_size=8))
@@ -49,27 +48,23 @@ def test_downgrade_finds_the_earlier_results() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "has_warrener", "is_kept"),
+    ("before", "after", "is_forced"),
     [
-        ({"aiormq": "7.2.4", "pamqp": "4.0.1"}, {"aiormq": "7.2.8", "pamqp": "6.0.0"}, True, True),
-        ({"pamqp": "4.0.1 (files 0a1b2c3d)"}, {"pamqp": "6.0.0"}, True, True),
-        ({"typing-extensions": "3.7.4"}, {"typing-extensions": "4.15.0"}, True, True),  # pydantic needs it.
-        ({"pamqp": "4.0.1"}, {"pamqp": "6.0.0"}, False, False),
-        ({"pamqp": "4.0.1", "numpy": "1.26"}, {"pamqp": "6.0.0", "numpy": "2.4"}, True, False),
-        ({"jinja2": "3.1.6"}, {"jinja2": "3.1.7"}, True, False),
-        ({"django": "4.2"}, {"django": "6.0"}, True, False),  # Only an extra needs it.
+        ({"aiormq": "7.2.4", "pamqp": "4.0.1"}, {"aiormq": "7.2.8", "pamqp": "6.0.0"}, True),
+        ({"pamqp": "4.0.1 (files 0a1b2c3d)"}, {"pamqp": "6.0.0"}, True),
+        ({"typing-extensions": "3.7.4"}, {"typing-extensions": "4.15.0"}, True),  # pydantic needs it.
+        ({"pamqp": "4.0.1", "numpy": "1.26"}, {"pamqp": "6.0.0", "numpy": "2.4"}, False),
+        ({"jinja2": "3.1.6"}, {"jinja2": "3.1.7"}, False),
+        ({"django": "4.2"}, {"django": "6.0"}, False),  # Only an extra needs it.
     ],
 )
-def test_only_upgrades_that_warrener_has_forced_keep_the_results(
-    before: dict[str, str], after: dict[str, str], *, has_warrener: bool, is_kept: bool
+def test_upgrade_that_warrener_has_forced_is_recognized(
+    tmp_path: Path, before: dict[str, str], after: dict[str, str], *, is_forced: bool
 ) -> None:
-    first, second = identify_each([before, after], has_warrener=has_warrener)
-    assert (first == second) is is_kept
-
-
-def test_upgrade_does_not_find_the_results_of_a_version_that_warrener_rules_out() -> None:
-    states = [{"jinja2": "2.0", "numpy": "1"}, {"jinja2": "3.1.6", "numpy": "2"}, {"jinja2": "3.1.6", "numpy": "1"}]
-    assert len(set(identify_each(states, has_warrener=True))) == 3
+    history = PackageHistory(SiteLayout("site", tmp_path))
+    first = history.identify(ENVIRONMENT, before, is_saved=True)
+    assert history.identify(ENVIRONMENT, after, is_saved=True).id != first.id
+    assert history.list_replaced_by_warrener(ENVIRONMENT, after) == ([first] if is_forced else [])
 
 
 def test_dry_run_writes_nothing(tmp_path: Path) -> None:
