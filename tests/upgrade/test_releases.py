@@ -65,3 +65,16 @@ def test_everything_opens_and_continues(
         tasks = [(name, task) for name, run in runs.items() for task in client.list_tasks(run).tasks]
         attempts = {f"{name}/{task.name}": task.attempt for name, task in tasks}
         assert {name: attempts[name] for name in ATTEMPTS} == ATTEMPTS
+
+
+@pytest.mark.slow
+def test_first_run_says_where_the_old_database_is(release: str, tmp_path: Path) -> None:
+    if json.loads((RELEASES / release / "migrations.json").read_text()) == hash_migrations():
+        pytest.skip("this release has the current schema")
+    installation = Installation(tmp_path / "p")
+    asyncio.run(installation.load(RELEASES / release))
+    (installation.directory / "state/server.log").touch()  # It marks the state of an embedded server.
+    (installation.directory / "new.yaml").write_text("workflow: new\ntasks: {a: {shell: 'true'}}")
+    done = installation.terminal.run("run", "new.yaml")
+    installation.terminal.run("down")
+    assert done.stderr.count("The previous database is kept as") == 1, done.stderr

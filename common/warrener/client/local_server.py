@@ -340,8 +340,7 @@ class LocalServerSession:
                 self._connection.send(leave=True)
                 with suppress(TimeoutError, subprocess.TimeoutExpired):
                     while (message := self._connection.wait_for_message()) and not message.get("stays"):
-                        for warning in message.get("warnings", ()):
-                            print(f"warning: {warning}", file=sys.stderr)  # noqa: T201 - the server has no terminal
+                        _print_notices(message)  # A session that has only started the server reads its greeting here.
                     if message is None and self._process is not None:
                         self._process.wait(5)
             self._disconnect()
@@ -483,8 +482,7 @@ class LocalServerSession:
                 self._check_version(message.get("version"))
             self._gateway = str(message["gateway"])
             self.settings = message["settings"]
-            if notice := message.get("notice"):
-                print(notice, file=sys.stderr)  # noqa: T201 - the server has no terminal
+            _print_notices(message)
             self._check_default_target()
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)
@@ -549,6 +547,12 @@ class UiSession(LocalServerSession):
                 f"UI. If you trust it, move this line into a profile in {get_user_config_path()}"
             )
         return super()._start(state)
+
+
+def _print_notices(message: Mapping[str, Any]) -> None:
+    lines = [message.get("notice"), *(f"warning: {warning}" for warning in message.get("warnings", ()))]
+    for line in filter(None, lines):
+        print(line, file=sys.stderr)  # noqa: T201 - the server has no terminal
 
 
 def _list_untrusted(configuration: Configuration, settings: Sequence[str]) -> list[ConfiguredValue]:
