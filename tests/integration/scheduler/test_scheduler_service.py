@@ -371,11 +371,15 @@ async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately
             lambda: testbed.store.read(lambda tx: tx.tasks.list_by_run(run)),
             lambda rows: {row.state for row in rows} == {TaskState.DISPATCHED}, timeout_s=WITHIN_S,
         )  # fmt: skip
+        await wait_until(  # A scheduler that stops leaves the unsent dispatches to its successor.
+            lambda: testbed.store.read(lambda tx: tx.messages.list_unsent(range(SHARDS), 100)),
+            lambda unsent: not unsent, timeout_s=WITHIN_S,
+        )  # fmt: skip
     # The worker gets its queues just before the scheduler stops.
     await testbed.broker.declare([topology.get_inbox_queue("job-a", "b1"), topology.get_dispatch_queue("worker.job-a")])
     await testbed.broker.publish(build_inbox_message("worker.job-a", QueuesDeclared(instance_id="b1"), "declared"))
     working = asyncio.create_task(worker.run())
-    await wait_until(lambda: len(worker._claims._pending) >= count, timeout_s=WITHIN_S)
+    await wait_until(lambda: len(worker._claims._pending), lambda pending: pending >= count, timeout_s=WITHIN_S)
     async with testbed.scheduler("two"):
         async with asyncio.timeout(8):  # Before the worker would repeat its claims.
             await executor.wait_until(lambda: len(executor.started) == count)
