@@ -225,6 +225,15 @@ async def test_quota_counts_each_content_of_a_project_once(tmp_path: Path) -> No
         await client.upload(more, project="other")
 
 
+async def test_upload_replaces_a_truncated_content(client: AsyncClient, settings: Settings) -> None:
+    await client.upload(upload := Upload.from_contents({"x": DATA}))
+    (stored,) = settings.state.rglob(DIGEST)
+    stored.unlink()
+    stored.write_bytes(DATA[:100])
+    await client.upload(upload)
+    assert stored.read_bytes() == DATA
+
+
 @pytest.mark.slow
 async def test_worker_repairs_damaged_copies(
     client: AsyncClient, store: Store, settings: Settings, directory: Path, tmp_path: Path

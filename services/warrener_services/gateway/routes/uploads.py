@@ -129,6 +129,8 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
         files = [entry for entry in manifest if entry.kind == "file" and not is_selected(entry.path, VARIABLES_DIR)]
         with explain_store_errors():
             sizes = await gateway.contents.find_sizes(project, {digest, *(file.digest for file in files)}, renews=True)
+            suspects = {file.digest for file in files if sizes.get(file.digest, file.size_bytes) != file.size_bytes}
+            await gateway.contents.discard_damaged(project, suspects)
         _check_uploaded(files, sizes, project)
     row = UploadRow(project, digest, new_token(gateway.rng), gateway.clock.now())
     await gateway.write(lambda tx: tx.uploads.register(row))

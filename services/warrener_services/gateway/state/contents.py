@@ -87,6 +87,17 @@ class GatewayStore:
 
         return await run_in_thread(find)
 
+    async def discard_damaged(self, project: str, keys: Collection[str]) -> None:
+        """Delete those of some contents in a directory that do not match their digests, so that they are sent again."""
+
+        def verify() -> None:
+            for key in keys:
+                with suppress(FileNotFoundError), self.open_directory(project).open(key):
+                    pass
+
+        if keys and self.storage is None:
+            await run_in_thread(verify)
+
     async def read_small(self, project: str, keys: Collection[str]) -> dict[str, bytes]:
         """Return those of some contents that a project has intact."""
         contents = {}
