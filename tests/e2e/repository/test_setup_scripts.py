@@ -48,6 +48,7 @@ def checkout(tmp_path: Path) -> Path:
         (directory / name).parent.mkdir(parents=True)
         shutil.copy(ROOT / name, directory / name)
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", directory / ".venv"], check=True)
+    (directory / ".python-version").write_text(f"{sys.version_info.major}.{sys.version_info.minor}\n")
     (directory / ".venv/bin/uv").symlink_to(find_uv_bin())
     wheel = directory / "simple/probe/probe-1-py3-none-any.whl"
     wheel.parent.mkdir(parents=True)
