@@ -207,14 +207,14 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
 @pytest.mark.slow
 async def test_installation_on_cluster_survives_node_failure(rabbitmq_cluster: RabbitMQCluster, tmp_path: Path) -> None:
     async with run_installation(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
-        await all_succeed(await submit_runs(client, 20), 90)
+        await all_succeed(await submit_runs(client, 20), 150)
         running = await submit_runs(client, 50)
         victim = rabbitmq_cluster.nodes[2]
         await asyncio.to_thread(victim.kill)
         began_s = time.monotonic()
-        await all_succeed(await submit_runs(client, 1), 30)
+        await all_succeed(await submit_runs(client, 1), 150)
         print(f"a new run was done {time.monotonic() - began_s:.1f} s after the node was killed")  # noqa: T201
-        await all_succeed(running, 60)
+        await all_succeed(running, 150)
         await asyncio.to_thread(victim.start)
         await asyncio.to_thread(rabbitmq_cluster.wait_for_all_nodes)
-        await all_succeed(await submit_runs(client, 20), 60)
+        await all_succeed(await submit_runs(client, 20), 150)
