@@ -30,6 +30,7 @@ from warrener.broker.topology import (
     REPORTS_EXCHANGE,
     get_control_queue,
     get_dispatch_queue,
+    get_lock_queue,
 )
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
@@ -569,9 +570,9 @@ async def test_conflicting_queue_arguments_raise_error_naming_difference(broker)
 
 
 async def test_exclusive_queue_belongs_to_one_connection(broker, connect):
-    await broker.subscribe([get_control_queue("me", "wake")], prefetch=1)
+    await broker.subscribe([get_lock_queue("me", "wake")], prefetch=1)
     with pytest.raises(BrokerUnavailableError, match=r"control.me belongs to another connection"):
-        await connect().subscribe([get_control_queue("me", "wake")], prefetch=1)
+        await connect().subscribe([get_lock_queue("me", "wake")], prefetch=1)
 
 
 async def test_exclusive_queue_is_deleted_when_subscription_closes(broker, connect):

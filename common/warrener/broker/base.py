@@ -86,6 +86,8 @@ class QueueDeclaration:
         bindings: Pairs of an exchange and a routing key or pattern.
         exclusive: Whether the queue belongs to its subscriber's connection. Such a queue is not durable, is deleted
             with the connection, and is declared again after a reconnection.
+        replicated: Whether an exclusive queue is replicated if the other queues are. It is then emptied instead of
+            deleted at a reconnection, and does not keep other connections out.
         expires: How long the queue may be without a consumer before it is deleted.
         max_length: The maximum number of messages in the queue.
         max_bytes: The maximum total size of the message bodies in the queue.
@@ -106,6 +108,7 @@ class QueueDeclaration:
     rejects_when_full: bool = False
     untrusted: bool = False
     passive: bool = False
+    replicated: bool = False
 
 
 class QueueSubscription(Protocol):

@@ -24,6 +24,7 @@ publish to a queue that it may consume, because unacknowledged messages do not c
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 
 from warrener.broker.base import QueueDeclaration
@@ -119,7 +120,7 @@ def get_report_queue(shard: int, pool: str = DEFAULT_POOL) -> QueueDeclaration:
 
 def get_heartbeat_queue(consumer: str, pool: str = DEFAULT_POOL) -> QueueDeclaration:
     """Return a scheduler's exclusive queue for a pool's heartbeats."""
-    return _build_upstream_queue(f"heartbeats.{consumer}", pool, "heartbeat", exclusive=True)
+    return replace(_build_upstream_queue(f"heartbeats.{consumer}", pool, "heartbeat", exclusive=True), replicated=True)
 
 
 def get_request_queue(pool: str = DEFAULT_POOL) -> QueueDeclaration:
@@ -172,14 +173,18 @@ def find_destination_queue(exchange: str, routing_key: str) -> QueueDeclaration 
 
 def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
     """Return a service's exclusive queue for the given control topics. It is deleted when the service disconnects."""
-    return QueueDeclaration(f"control.{consumer}", [(CONTROL_EXCHANGE, topic) for topic in topics], exclusive=True)
+    return replace(get_lock_queue(consumer, *topics), replicated=True)
+
+
+def get_lock_queue(name: str, *topics: str) -> QueueDeclaration:
+    """Return a control queue to which only one connection at a time can subscribe."""
+    return QueueDeclaration(f"control.{name}", [(CONTROL_EXCHANGE, topic) for topic in topics], exclusive=True)
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:
     """Return a subscriber's exclusive event queue. It is bounded, so a hung subscriber cannot fill the disk."""
-    return QueueDeclaration(
-        f"events.{consumer}", [(EVENTS_EXCHANGE, topic) for topic in topics], exclusive=True, max_length=100_000
-    )
+    bindings = [(EVENTS_EXCHANGE, topic) for topic in topics]
+    return QueueDeclaration(f"events.{consumer}", bindings, exclusive=True, replicated=True, max_length=100_000)
 
 
 def get_ingest_queue(project: str, source: str) -> QueueDeclaration:

@@ -21,7 +21,7 @@ import structlog
 
 from warrener.api.admin import WorkerView
 from warrener.broker.base import Broker, BrokerDelivery, Message
-from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_lock_queue
 from warrener.config.settings import Settings
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
@@ -72,7 +72,7 @@ class GroupLeaderLock:
 
     async def hold(self) -> None:
         """Keep trying to acquire and hold the lock until cancelled."""
-        queue = get_control_queue(f"autoscaler.{self._lock_name}", "autoscaler")
+        queue = get_lock_queue(f"autoscaler.{self._lock_name}", "autoscaler")
 
         async def on_subscribed() -> None:
             self.subscribed.set()

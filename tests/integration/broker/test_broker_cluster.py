@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.installation import LocalInstallation
-from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQCluster
+from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQCluster, RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.api.runs import RunRequest
 from warrener.broker.base import Message, QueueSubscription
@@ -204,12 +204,19 @@ async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbi
     assert max(gaps) < 15
 
 
+def find_node_of_scheduler(cluster: RabbitMQCluster) -> RabbitMQNode:
+    """Return the node from which the scheduler consumes, and which would hold its exclusive queues."""
+    connections = cluster.nodes[0].ctl("list_connections", "port", "client_properties").splitlines()
+    (port,) = (int(line.split()[0]) for line in connections if "scheduler consume" in line)
+    return next(node for node in cluster.nodes if node.port == port)
+
+
 @pytest.mark.slow
 async def test_installation_on_cluster_survives_node_failure(rabbitmq_cluster: RabbitMQCluster, tmp_path: Path) -> None:
     async with run_installation(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
         await all_succeed(await submit_runs(client, 20), 150)
         running = await submit_runs(client, 50)
-        victim = rabbitmq_cluster.nodes[2]
+        victim = await asyncio.to_thread(find_node_of_scheduler, rabbitmq_cluster)
         await asyncio.to_thread(victim.kill)
         began_s = time.monotonic()
         await all_succeed(await submit_runs(client, 1), 150)

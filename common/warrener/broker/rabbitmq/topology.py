@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from datetime import timedelta
 
 import aio_pika
@@ -28,6 +29,8 @@ set explicitly because 3.10 has no limit, while 4.0 drops a message after 20 req
 """
 _NO_LIMIT = 1_000_000_000
 """A delivery limit that is never reached. RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
+_ABANDONED_AFTER = timedelta(minutes=1)
+"""How long the replicated queue of a subscriber outlives it."""
 
 
 async def declare_exchanges(channels: ChannelPool, permissions: BrokerPermissions) -> bool:
@@ -117,7 +120,11 @@ async def declare_queues(
     """
     queues = [queue for queue in queues if not queue.passive]
     await _declare_upstream_exchanges(channel, queues)
-    for queue in queues:
+    for wanted in queues:
+        # From RabbitMQ 4.2, an exclusive queue outlasts its failed node. It can be neither declared again nor deleted,
+        # and the broker rejects every message that its bindings match. A quorum queue that expires takes its place.
+        is_replaced = quorum and wanted.exclusive and wanted.replicated
+        queue = replace(wanted, exclusive=False, expires=_ABANDONED_AFTER, untrusted=True) if is_replaced else wanted
         try:
             declared = await channel.declare_queue(
                 queue.name,
@@ -135,6 +142,8 @@ async def declare_queues(
                 f"the queue {queue.name} belongs to another connection; "
                 "close that one first (the broker may take half a minute to detect a dead connection)"
             ) from error
+        if is_replaced:
+            await declared.purge()
         await bind_queue(declared, queue)
         on_progress()
 
