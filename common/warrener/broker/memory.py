@@ -129,15 +129,18 @@ def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[i
     """Add a message to each of the queues, dropping their oldest messages if they are full.
 
     Raises:
-        QueueFullError: If a full queue rejects new messages. In that case, no queue receives the message.
+        QueueFullError: If a full queue rejects new messages. The others receive the message, as in RabbitMQ.
     """
+    rejecting = None
     for queue in queues:
         if queue.declared.rejects_when_full and queue.is_full_for(message):
-            raise build_queue_full_error(queue.declared)
-    for queue in queues:
+            rejecting = queue
+            continue
         while queue.is_full_for(message) and queue.pull() is not None:
             pass
         queue.push(QueuedMessage(message, next(numbers), user))
+    if rejecting is not None:
+        raise build_queue_full_error(rejecting.declared)
 
 
 class MemoryBrokerServer:

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from warrener.broker.base import MAX_BODY_BYTES, MAX_PRIORITY, Message, QueueDeclaration
 from warrener.broker.topology import EXCHANGES, UPSTREAM_EXCHANGE_PREFIX
-from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
+from warrener.core.errors import (
+    BrokerUnavailableError,
+    InvalidRequestError,
+    MessageRejectedError,
+    QueueFullError,
+    UnroutableError,
+)
 
 _MAX_KEY_BYTES = 255  # The AMQP limit for routing keys.
 
@@ -56,7 +62,7 @@ def build_nack_error(message: Message, queue: QueueDeclaration | None) -> Broker
     if queue is not None and queue.rejects_when_full:
         return build_queue_full_error(queue)
     where = message.exchange or "the default exchange"
-    return BrokerUnavailableError(
+    return MessageRejectedError(
         f"the broker rejected a {message.kind} message for {where}, key {message.routing_key!r}; see the broker's log"
     )
 

@@ -174,6 +174,10 @@ class UnroutableError(BrokerUnavailableError):
     """No queue is bound to the routing key, so the broker discarded the message."""
 
 
+class MessageRejectedError(BrokerUnavailableError):
+    """A queue has refused the message, without a reason. Other queues that match its routing key have received it."""
+
+
 class QueueFullError(BrokerUnavailableError):
     """A bounded queue is full, so the broker rejected the message."""
 

@@ -597,6 +597,18 @@ async def test_large_outbox_is_sent_completely_in_batches(
         await testbed.complete_run("a")
 
 
+async def test_subscriber_whose_queue_rejects_events_holds_up_nobody(testbed: SchedulerTestbed) -> None:
+    """A queue also rejects everything while its node of a cluster is down."""
+    bindings = [(topology.EVENTS_EXCHANGE, "runs")]
+    await testbed.broker.declare([QueueDeclaration("events.full", bindings, max_length=1, rejects_when_full=True)])
+    async with testbed.scheduler():
+        await testbed.complete_run("a")
+        await wait_until(
+            lambda: testbed.store.read(lambda tx: tx.messages.list_unsent(range(SHARDS), 100)),
+            lambda unsent: not unsent, timeout_s=WITHIN_S,
+        )  # fmt: skip
+
+
 async def test_unavailable_broker_pauses_ticks_and_loses_nothing(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:

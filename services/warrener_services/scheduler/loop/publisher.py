@@ -15,11 +15,18 @@ import structlog
 
 from warrener.broker.base import Broker, Message, QueueDeclaration, QueueLostCallback
 from warrener.broker.topology import (
+    EVENTS_EXCHANGE,
     find_destination_queue,
 )
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import wait_for_event
-from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
+from warrener.core.errors import (
+    BrokerUnavailableError,
+    InvalidRequestError,
+    MessageRejectedError,
+    QueueFullError,
+    UnroutableError,
+)
 from warrener.messages.submissions import SubmitReply
 from warrener_services.scheduler.loop.crash_points import crash_point
 
@@ -149,6 +156,9 @@ class OutboxPublisher:
         except QueueFullError:
             # A pool has filled its own report queue. Waiting would stop all ticks, and its workers resend what matters.
             return True
+        except MessageRejectedError:
+            # One subscriber's queue must not stop all ticks, nor make the other subscribers get an event endlessly.
+            return message.exchange == EVENTS_EXCHANGE
         except InvalidRequestError as error:
             log.error("broker rejected message", kind=message.kind, reason=str(error))
             return True
