@@ -136,3 +136,14 @@ async def test_sqlite_file_shrinks_after_purge(tmp_path: Path) -> None:
     assert path.stat().st_size < 2_000_000
     with closing(sqlite3.connect(path)) as connection:
         assert connection.execute("PRAGMA freelist_count").fetchone() == (0,)
+
+
+async def test_service_that_starts_late_does_not_recreate_a_moved_directory(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/state/warrener.db"
+    async with open_store(url) as first:
+        await first.migrate(shards=1)
+        (tmp_path / "state").rename(tmp_path / "moved")
+        async with open_store(url) as late:
+            with pytest.raises(StoreUnavailableError):
+                await late.migrate(shards=1)
+    assert not (tmp_path / "state").exists()

@@ -138,7 +138,8 @@ class SqliteBackend:
     """
 
     def __init__(self, path: Path) -> None:
-        path.parent.mkdir(parents=True, exist_ok=True)
+        if (os.getpid(), path.resolve()) not in _writers:  # A running server must not recreate a moved directory.
+            path.parent.mkdir(parents=True, exist_ok=True)
         self.description = f"the database {path}"
         self._file = DatabaseFileGuard(path)
         self._engine = create_sqlite_engine(str(path))
