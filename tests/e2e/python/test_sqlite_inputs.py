@@ -69,7 +69,7 @@ def test_commit_that_is_only_in_the_log_repeats_a_cached_task(
     with closing(sqlite3.connect(project / "db.sqlite")) as writer:
         writer.executescript("pragma journal_mode = wal; create table t (v); insert into t values (1)")
     assert [run(), run()] == ["1", "cached"]
-    with closing(sqlite3.connect(project / "db.sqlite", autocommit=True)) as writer:
+    with closing(sqlite3.connect(project / "db.sqlite", isolation_level=None)) as writer:
         writer.execute("update t set v = 2")
         assert [run(), run()] == ["2", "cached"]
         writer.execute("update t set v = 3")
