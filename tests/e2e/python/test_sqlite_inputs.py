@@ -37,7 +37,7 @@ workflow: wal
 tasks:
   query: {{shell: "python3 -c 'import reader; reader.read()'", inputs: [db.sqlite, reader.py], cache: true, {options}}}
 """
-KILLED_WRITER = "import os, sqlite3; c = sqlite3.connect('db.sqlite', autocommit=True); c.execute('update t set v = 4')"
+KILLED_WRITER = "import os, sqlite3; c = sqlite3.connect('db.sqlite'); c.execute('update t set v = 4'); c.commit()"
 
 
 @pytest.mark.parametrize(
