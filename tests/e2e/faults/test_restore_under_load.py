@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,7 +20,8 @@ pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 STORES = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgresql)]
 KNOWN, UNKNOWN = 8, 4
-JOB = 'echo "$WARRENER_RUN $WARRENER_ATTEMPT begins" >>{0}; sleep 3; echo "$WARRENER_RUN $WARRENER_ATTEMPT ends" >>{0}'
+JOB = 'echo "$WARRENER_RUN $$ begins" >>{0}; sleep 3; echo "$WARRENER_RUN $$ ends" >>{0}'
+"""The process ID identifies an attempt. Its number does not, because the backup lacks the attempts after it."""
 
 
 @pytest.fixture(params=sample(STORES, 1))
@@ -66,16 +66,16 @@ def test_runs_in_backup_finish_without_overlapping_attempts(fleet: LocalInstalla
 
 
 def find_overlapping_attempts(job_log: Path) -> list[str]:
-    """Return the log lines of attempts that finished twice, or after a later attempt of the same run.
+    """Return the log lines of attempts that ended after a later attempt of the same run had begun.
 
     An attempt that was stopped never logs its end.
     """
     wrong: list[str] = []
-    ended: dict[str, list[str]] = defaultdict(list)
+    latest: dict[str, str] = {}
     for line in job_log.read_text().splitlines():
-        run, attempt, what = line.split()
-        if what == "ends":
-            ended[run].append(attempt)
-            if ended[run] != sorted(set(ended[run])):
-                wrong.append(line)
+        run, process, what = line.split()
+        if what == "begins":
+            latest[run] = process
+        elif latest[run] != process:
+            wrong.append(line)
     return wrong
