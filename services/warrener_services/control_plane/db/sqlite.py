@@ -138,7 +138,8 @@ class SqliteBackend:
     """
 
     def __init__(self, path: Path) -> None:
-        if (os.getpid(), path.resolve()) not in _writers:  # A running server must not recreate a moved directory.
+        is_already_open = (os.getpid(), path.resolve()) in _writers
+        if not is_already_open:  # A running server must not recreate a directory that was moved.
             path.parent.mkdir(parents=True, exist_ok=True)
         self.description = f"the database {path}"
         self._file = DatabaseFileGuard(path)
