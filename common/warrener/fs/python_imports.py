@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import gc
 import os
+import re
 import threading
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -45,6 +46,20 @@ def parse_source(source: bytes) -> ast.Module:
         finally:
             if was_collecting:
                 gc.enable()
+
+
+def parse_any_source(source: bytes) -> ast.Module:
+    """Parse a script, or those of its lines that this Python understands, because the job's may be a newer one."""
+    if (tree := parse_source(source)).body:
+        return tree
+    text = source.decode(errors="replace").replace("\\\n", " ")
+    text = re.sub(r"\bimport\s*\([^)]*\)", lambda found: re.sub(r"#.*|\n", " ", found[0]), text)
+    for line in map(str.strip, text.splitlines()):
+        strings = tuple(double or single for double, single in re.findall(r""""([^"]*)"|'([^']*)'""", line))
+        rest = "" if line.startswith("#") else "sys.path.append(...)" if line.startswith("sys.path") else repr(strings)
+        forms = (parse_source(form.encode()).body for form in (line, f"{line} pass", rest))
+        tree.body += next(filter(None, forms), [])
+    return tree
 
 
 def iter_imports(tree: ast.AST, package: str) -> Iterator[str]:

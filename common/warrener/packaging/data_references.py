@@ -1,7 +1,6 @@
 """Finds the data files of a package that each piece of its code may name.
 
-The names come from `warrener.packaging.path_patterns`. A pattern that matches a directory stands for all files below
-it.
+The names come from `warrener.fs.python_scanner`. A pattern that matches a directory stands for all files below it.
 """
 
 from __future__ import annotations
@@ -13,8 +12,9 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import NamedTuple
 
-from warrener.packaging.module_names import ModuleNames, Target
-from warrener.packaging.path_patterns import PathScanner, Use
+from warrener.fs.library_calls import Use
+from warrener.fs.python_scanner import PythonScanner, Variables
+from warrener.fs.python_variables import VariableIndex
 from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, TOKEN, UNKNOWN, strip_database_url
 
 
@@ -40,10 +40,10 @@ class Reference(NamedTuple):
 
 
 class DataReferences:
-    """Examines the code of a package. `targets` says what its global names refer to."""
+    """Examines the code of a package."""
 
-    def __init__(self, names: ModuleNames, targets: Mapping[ast.AST, Target], files: Mapping[str, DataFile]) -> None:
-        self._scanner = PathScanner(names, targets)
+    def __init__(self, index: VariableIndex, files: Mapping[str, DataFile]) -> None:
+        self._scanner = PythonScanner(index, Variables.CERTAIN)
         self._files = files
         self._parts = {part for name, file in files.items() for part in f"{name}/{file.origin}".split("/")}
         self._suffixes = {os.path.splitext(name)[1].encode() for name in files} - {b""}  # noqa: PTH122
@@ -51,7 +51,7 @@ class DataReferences:
 
     def find(self) -> Iterator[Reference]:
         """Yield all references to files."""
-        for module, statement, owner, pattern, use in self._scanner.scan():
+        for module, statement, (owner, _, pattern, use) in self._scanner.scan():
             is_open = bool(PARAMETER.search(pattern)) or use is Use.NONE
             for found_use, files in self._iter_matches(PARAMETER.sub(UNKNOWN, pattern), use):
                 yield Reference(module, statement if is_open else owner, found_use, files, is_open)
@@ -78,9 +78,9 @@ class DataReferences:
                 continue
             if is_written:  # Only a file with a literal name is certain to be written.
                 is_certain = len(files) == 1 and next(iter(files)).rpartition("/")[2] == word.rpartition("/")[2]
-                yield Use.WRITE if is_certain else Use.UNSEEN_UPDATE, files
+                yield Use.WRITE if is_certain else Use.UPDATE, files
             else:
-                yield use if use in (Use.SEEN_READ, Use.UNSEEN_UPDATE) else Use.UNSEEN_READ, files
+                yield use if use in (Use.SEEN_READ, Use.UPDATE) else Use.READ, files
 
     def _match_word(self, word: str, *, may_be_directory: bool) -> frozenset[str]:
         """Return the files whose paths end with a pattern, or have a directory that does."""

@@ -30,13 +30,13 @@ from typing import Any
 from warrener.core.errors import InvalidRequestError
 from warrener.core.system.host import get_host_name
 from warrener.formats.json_utils import Json
+from warrener.fs.module_names import FunctionNode, is_main_block
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.code_versions import CodeVersion
 from warrener.packaging.credentials import may_hold_credentials
 from warrener.packaging.data_references import DataFile
 from warrener.packaging.module_fingerprints import ModuleFingerprints, was_packaged_by_0_3
-from warrener.packaging.module_names import FunctionNode, is_main_block
 from warrener.packaging.reachability import build_graph
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
 from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
@@ -219,10 +219,10 @@ def _is_in_main_block(function: Function) -> bool:
     return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
 
 
-def list_local_modules(entry: Path) -> list[LocalModule]:
-    """Return the module of a file that has been imported, and the local modules that it may import."""
+def list_local_modules(entry: Path) -> dict[str, LocalModule]:
+    """Return the module of a file that has been imported, and the local modules that it may import, by name."""
     locate = cache(partial(_locate_module, entry.absolute().parent))
-    return [*find_modules(dict(_iter_start_files([], entry, locate)), locate).values()]
+    return find_modules(dict(_iter_start_files([], entry, locate)), locate)
 
 
 def _iter_start_files(

@@ -10,7 +10,8 @@ import ast
 import re
 from collections.abc import Iterable, Iterator, Sequence
 
-from warrener.packaging.module_names import (
+from warrener.fs.library_calls import get_open_mode
+from warrener.fs.module_names import (
     Definition,
     FunctionNode,
     ModuleNames,
@@ -198,17 +199,6 @@ def _creates_value(node: ast.AST) -> bool:
 
 def _is_inert_library(target: Target) -> bool:
     return bool(target.external) and not target.definitions and all(map(_INERT_CALLABLES.fullmatch, target.external))
-
-
-def get_open_mode(call: ast.Call) -> str | None:
-    """Return the mode of a call of `open` or `Path.open`, or None if it is computed."""
-    position = 0 if isinstance(call.func, ast.Attribute) else 1
-    modes = [
-        *call.args[position : position + 1],
-        *(keyword.value for keyword in call.keywords if keyword.arg == "mode"),
-    ]
-    mode = getattr(modes[0], "value", None) if modes else "r"
-    return mode if isinstance(mode, str) and re.fullmatch("[rwaxbt+]+", mode) else None
 
 
 def _opens(call: ast.Call) -> bool:

@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from functools import cache
 
+from warrener.fs.module_names import FunctionNode, is_main_block, list_nodes
 from warrener.fs.python_imports import LocalModule, iter_imports, list_with_parents
-from warrener.packaging.module_names import FunctionNode, is_main_block, list_nodes
 
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""

@@ -25,10 +25,9 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from warrener.formats.json_utils import Json
-from warrener.fs.python_imports import LocalModule, list_with_parents
-from warrener.packaging.data_references import DataFile, DataReferences
-from warrener.packaging.inert_statements import INERT_MODULES, InertStatements
-from warrener.packaging.module_names import (
+from warrener.fs.library_calls import Use
+from warrener.fs.module_names import (
+    NO_TARGET,
     FunctionNode,
     Import,
     Module,
@@ -42,12 +41,14 @@ from warrener.packaging.module_names import (
     list_children,
     list_header,
     list_nodes,
-    list_parameters,
 )
-from warrener.packaging.path_patterns import Use
-from warrener.packaging.project_references import ProjectReferences
-from warrener.sdk.watching import code_graph
-from warrener.sdk.watching.path_marks import READ, UNKNOWN, list_sql_paths
+from warrener.fs.python_imports import LocalModule, list_with_parents
+from warrener.fs.python_scanner import PythonScanner, Variables
+from warrener.fs.python_variables import VariableIndex, get_assigned_name
+from warrener.packaging.data_references import DataFile, DataReferences
+from warrener.packaging.inert_statements import INERT_MODULES, InertStatements
+from warrener.sdk.watching import code_graph, path_marks
+from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, READ, UNKNOWN, list_sql_paths
 
 _OWN_MODULE_LOOKUPS = frozenset({"builtins.globals", "builtins.eval"})
 _NAMESPACE_LOOKUPS = frozenset({"builtins.locals", "builtins.vars", "builtins.dir"})
@@ -64,6 +65,14 @@ _LOADERS = re.compile(
 _NAME_IN_TEXT = re.compile(r"(-m\s+)?\b([A-Za-z_]\w*(?:[.:][A-Za-z_]\w*)*)(\s*\()?")
 _CLASS_FACTORIES = ("namedtuple", "NamedTuple", "Enum", "make_dataclass", "type")
 _TASK_DECORATORS = ("task", "workflow")
+_UNSEEN_USES = {
+    Use.READ: READ,
+    Use.UPDATE: path_marks.UPDATE,
+    Use.WRITE: path_marks.WRITE,
+    Use.PASSED: path_marks.PASS,
+    Use.COMMAND: path_marks.COMMAND,
+    **dict.fromkeys((Use.CHECK, Use.WATCHED, Use.MENTION), path_marks.MENTION),
+}
 
 
 @dataclass(eq=False)
@@ -82,15 +91,11 @@ class _Scope(NamedTuple):
 
     Attributes:
         node: The node to which it belongs.
-        local: The names that hide global ones.
-        imports: What the enclosing functions import, by name.
         depth: The number of enclosing functions.
     """
 
     module: Module
     node: _Node
-    local: frozenset[str]
-    imports: Mapping[str, Sequence[Import]]
     depth: int
 
 
@@ -118,8 +123,7 @@ class _GraphBuilder:
         self._nodes = list[_Node]()
         self._by_syntax = dict[ast.AST, _Node]()
         self._by_name = defaultdict[str, list[_Node]](list)
-        self._targets = dict[ast.AST, Target]()
-        """What each expression such as `a.b.c` refers to, unless it starts with a local variable."""
+        self._index = VariableIndex(names)
         self._any_call = dict[ast.AST, _Node]()
         """For each top-level function, the node for calling it with unknown arguments."""
         self._everything = self._add(code_graph.EVERYTHING)
@@ -157,18 +161,30 @@ class _GraphBuilder:
         }
 
     def _list_project_paths(self, numbers: Mapping[_Node, int]) -> dict[str, Json]:
-        references = ProjectReferences(self._names, self._targets)
-        paths = {
-            (numbers[(self._any_call if one.has_parameters else self._by_syntax)[one.owner]], one.use, one.pattern)
-            for one in references.find()
-        }
+        """Return the paths that each node may give to a compiled library or to another program.
+
+        Unlike the data files of a package, the files of a project are not known in advance. So these patterns keep
+        their marks, which `warrener.sdk.workflow_function.path_names` fills in when a call is made.
+        """
+        paths = set[tuple[int, str, str]]()
+        definitions = defaultdict[str, list[str]](list)
+        for module, statement, (owner, _, pattern, use) in PythonScanner(self._index, Variables.MARKED).scan():
+            is_mention = _UNSEEN_USES.get(use) == path_marks.MENTION
+            if is_mention and (name := get_assigned_name(statement)):
+                definitions[f"{module}:{name}"].append(pattern)
+            is_definition = not isinstance(owner, FunctionNode | ast.Lambda | ast.ClassDef)
+            if is_mention and (is_definition or PARAMETER.fullmatch(pattern)):
+                continue  # The code that uses the value has a mark for it.
+            if use in _UNSEEN_USES and PACKAGE not in pattern and re.search(r"\w", pattern):
+                node = self._any_call[statement] if PARAMETER.search(pattern) else self._by_syntax[owner]
+                paths.add((numbers[node], _UNSEEN_USES[use], pattern))
         for node in (node for node in self._nodes if node.kind == code_graph.DATA and node.file.endswith(".sql")):
             query = (self._files[node.file].content or b"").decode(errors="replace")
             paths |= {(numbers[node], READ, path.replace("*", UNKNOWN)) for path in list_sql_paths(query)}
         bodies = (node for syntax, node in self._by_syntax.items() if isinstance(syntax, FunctionNode | ast.ClassDef))
         return {
             "paths": [[*one] for one in sorted(paths)],
-            "definitions": {**references.list_definitions()},
+            "definitions": {**definitions},
             "bodies": [numbers[node] for node in bodies],
         }
 
@@ -244,7 +260,7 @@ class _GraphBuilder:
             self._whole[parent].edges.add(self._whole[child])
         for statement in module.tree.body:
             if statement in self._by_syntax:
-                self._visit([statement], _Scope(module, self._by_syntax[statement], frozenset(), {}, 0))
+                self._visit([statement], _Scope(module, self._by_syntax[statement], 0))
                 if not is_main_block(statement):
                     whole.edges |= {self._by_syntax[statement], self._any_call.get(statement, whole)}
         self._name_star_imports(module)
@@ -280,10 +296,6 @@ class _GraphBuilder:
                 case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Lambda():
                     pending += list_header(node)
                     self._visit_function(node, scope)
-                case ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
-                    pending.append(node.generators[0].iter)
-                    targets = list_bound_names([generator.target for generator in node.generators])
-                    self._visit(list_children(node), scope._replace(local=scope.local | targets))
                 case ast.Import() | ast.ImportFrom():
                     self._visit_import(node, scope)
                 case ast.Call() if self._visit_lookup(node, scope):
@@ -328,12 +340,9 @@ class _GraphBuilder:
         body: Sequence[ast.AST] = function.body if isinstance(function.body, list) else [function.body]
         own = [one for one in iter_scope(body) if isinstance(one, ast.stmt)]
         declared = {name for one in own if isinstance(one, ast.Global) for name in one.names}
-        imports = {**outer.imports}
-        for _, imported in (pair for one in own for pair in outer.module.iter_imports(one)):
-            imports[imported.name] = [*imports.get(imported.name, ()), imported]
-        local = outer.local | list_bound_names(body) | {parameter.arg for parameter in list_parameters(function)}
-        scope = _Scope(outer.module, node, local - declared, imports, outer.depth + 1)
-        self._expose_imports(own if not declared.isdisjoint(imports) else (), scope)
+        imported = {name.name for one in own for _, name in outer.module.iter_imports(one)}
+        scope = _Scope(outer.module, node, outer.depth + 1)
+        self._expose_imports(own if declared & imported else (), scope)
         self._visit(body, scope)
 
     def _visit_import(self, statement: ast.AST, scope: _Scope) -> None:
@@ -356,27 +365,8 @@ class _GraphBuilder:
         scope.node.edges.update([self._whole[name]] if name in self._whole else ())
         return True
 
-    def _resolve(self, expression: ast.AST, scope: _Scope) -> Target:
-        """Return what an expression such as `a.b.c` refers to, and record that for it and for `a.b` and `a`."""
-        if isinstance(expression, ast.Attribute):
-            self._resolve(expression.value, scope)
-        first, *attributes = chain = get_dotted_name(expression)
-        imports = scope.imports.get(first, ())
-        targets = [self._names.resolve(one.module, (*one.attributes, *attributes)) for one in imports]
-        if first not in scope.local:
-            resolve = self._names.resolve if targets else self._names.resolve_global
-            targets.append(resolve(scope.module.name, chain))
-        target = Target([], [], [], [])
-        for one in targets:
-            target.definitions.extend(one.definitions)
-            target.imports.extend(one.imports)
-            target.modules.extend(one.modules)
-            target.external.extend(one.external)
-            self._targets[expression] = target
-        return target
-
     def _refer(self, expression: ast.AST, scope: _Scope, *, is_called: bool) -> None:
-        target = self._resolve(expression, scope)
+        target = self._index.targets.get(expression, NO_TARGET)
         attributes = get_dotted_name(expression)[1:]
         self._link(scope.node, target, is_called=is_called and scope.depth < 2, has_arguments=is_called)  # noqa: PLR2004
         external = {*target.external}
@@ -412,18 +402,18 @@ class _GraphBuilder:
         data = {name: self._add("", name, "", kind=code_graph.DATA) for name in sorted(self._files)}
         uses = {
             Use.SEEN_READ: data,
-            Use.UNSEEN_READ: {name: self._add("", name, kind=code_graph.UNSEEN_READ) for name in data},
-            Use.UNSEEN_UPDATE: {name: self._add("", name, kind=code_graph.UNSEEN_UPDATE) for name in data},
+            Use.READ: {name: self._add("", name, kind=code_graph.UNSEEN_READ) for name in data},
+            Use.UPDATE: {name: self._add("", name, kind=code_graph.UNSEEN_UPDATE) for name in data},
             Use.WRITE: {name: self._add() for name in data},
         }
-        references = DataReferences(self._names, self._targets, self._files)
+        references = DataReferences(self._index, self._files)
         for name, node in data.items():
             file = self._files[name]
             node.digest = "" if file.content is None else hashlib.sha256(file.content).hexdigest()
             node.kind = code_graph.LIVE if file.content is None else code_graph.DATA
-            for use in (Use.UNSEEN_READ, Use.UNSEEN_UPDATE):
+            for use in (Use.READ, Use.UPDATE):
                 uses[use][name].edges.add(node)
-            node.edges.update(uses[Use.UNSEEN_READ][other] for other in references.list_named_in(name))
+            node.edges.update(uses[Use.READ][other] for other in references.list_named_in(name))
             if name.endswith(".py"):  # No code imports it by name, so nothing is known about it.
                 node.kind = ""
                 node.edges.add(self._everything)

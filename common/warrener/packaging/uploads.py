@@ -192,11 +192,11 @@ def list_declared_files(
     definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None], modules: Mapping[str, bytes]
 ) -> set[str]:
     """Return the paths that a workflow's `inputs` name themselves, relative to its directory."""
-    from warrener.packaging.python_sources import list_call_inputs
+    from warrener.packaging.call_sources import iter_call_texts
     from warrener.workflows.sources import list_declared_inputs
 
     paths = {path for params in param_sets for path in list_declared_inputs(definition, params)}
-    paths.update(list_call_inputs(modules))
+    paths.update(text for field, text in iter_call_texts(modules) if field == "inputs")
     return {normalize_path(path).removeprefix(f"{definition.directory}/") for path in paths}
 
 
@@ -254,7 +254,7 @@ def list_needed_sources(
 
     `modules` has the code of a Python workflow.
     """
-    from warrener.packaging.python_sources import list_call_sources
+    from warrener.packaging.call_sources import list_call_sources
     from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener.workflows.sources import list_sources
 

@@ -54,10 +54,9 @@ from warrener.files.manifest import (
 )
 from warrener.files.workspace import iter_project_files
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX
-from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
-from warrener.sdk.watching.path_marks import PASS, READ, list_sql_paths
+from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.workflows.command_words import (
     CommandWord,
     list_argument_words,

@@ -1,4 +1,4 @@
-"""Finds the local modules that a Python script or notebook imports, and the files that it or an R script names.
+"""Finds the local modules that a Python script or notebook imports, and what all that code, or an R script, names.
 
 The search prefers finding too much, which at worst makes a job run again. If a script computes an entry of `sys.path`
 in a way that its text does not reveal, a module is looked for in every directory of the workflow. If it computes the
@@ -16,24 +16,21 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.shell_and_paths import R_SUFFIXES
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
-from warrener.fs.python_imports import list_with_parents
-from warrener.fs.python_paths import UNKNOWN, PythonPaths, find_python_paths
+from warrener.fs.python_imports import iter_imports, list_with_parents, parse_any_source
 from warrener.fs.python_projects import is_local_path
 from warrener.fs.safe_io import open_regular_file
+from warrener.sdk.watching.path_marks import UNKNOWN
+from warrener.workflows.script_names import ScriptNames, Source, find_python_names, find_r_names
 
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
 _INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
 _SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
-_R_STRING = r""""(?:[^"\\]|\\.)*(?:"|\\?\Z)|'(?:[^'\\]|\\.)*(?:'|\\?\Z)"""
-_R_TOKEN_PATTERN = re.compile(rf"#[^\n]*|file\.path\((?:\s*(?:{_R_STRING})\s*,?)+\)|{_R_STRING}", re.DOTALL)
-_R_WRITER_PATTERN = re.compile(r"\b(?:f?write[\w.]*|save\w*|ggsave|pdf|png|svg|jpeg|sink)\((?:[^()]|\([^()]*\))*$")
-_R_CONTEXT_CHARS = 300
 
 
 class ScriptRequest(NamedTuple):
@@ -50,17 +47,39 @@ class ScriptRequest(NamedTuple):
     search_path: Sequence[str] = ()
 
 
+class Listing(NamedTuple):
+    """Says that a script lists the files that match a `pattern`.
+
+    Attributes:
+        script: The path of the script.
+        pattern: The files.
+        instead: If a part of the pattern is computed, a wider one. A job with such an input is taken to list that.
+    """
+
+    script: str
+    pattern: str
+    instead: str = ""
+
+
 class ScriptUses(NamedTuple):
     """What a script and its modules use.
 
     Attributes:
         modules: The files of the local modules.
         paths: The texts that may be the paths of files.
+        written: The paths to which it only writes.
+        listings: The files that it lists.
+        variables: The environment variables that it reads. A name may have `*`.
+        commands: The command lines that it may start, or their words.
         is_open: Whether its search path has an unknown entry.
     """
 
     modules: Sequence[str] = ()
     paths: Sequence[str] = ()
+    written: Iterable[str] = ()
+    listings: Sequence[Listing] = ()
+    variables: Sequence[str] = ()
+    commands: Iterable[str] = ()
     is_open: bool = False
 
 
@@ -86,40 +105,64 @@ class ScriptScanner:
         self._is_allowed = is_allowed
         self._env = env
         self._listings: dict[str, dict[str, list[str]]] = {}
-        self._parsed: dict[tuple[str, str], PythonPaths] = {}
+        self._contents: dict[str, bytes] = {}
 
     def scan(self, request: ScriptRequest) -> ScriptUses:
         """Return what a script uses. Raise `OSError` if one of its files cannot be read."""
         script = request.path
         source = self._read(script) if request.code is None else request.code.encode(errors="replace")
         if script.endswith(R_SUFFIXES):
-            return ScriptUses(paths=_list_paths({script: _list_r_texts(source.decode(errors="replace"))}))
+            return self._to_uses(script, find_r_names(script, source.decode(errors="replace")))
         if script.endswith(NOTEBOOK_SUFFIX):
             source = to_python_source(source)
-        found = {script: find_python_paths(source, script, "")}
+        found = {script: Source("__main__", script, source)}
+        names = find_python_names(found[script])
         own = [posixpath.dirname(script) or ".", "."]
         if request.code is None and os.path.islink(full_path := self._join(script)):  # noqa: PTH114
             own.append(os.path.relpath(Path(full_path).resolve().parent, self._directory))
         inherited = self._env["PYTHONPATH"].split(":") if self._env.get("PYTHONPATH") else []
         inherited += list_import_roots(script)[:-1]  # The last one is among its own.
         searched = set[tuple[str, tuple[str, ...]]]()
+        scanned = 1
         while True:  # A module may extend the search path of all others.
-            entries = {*request.search_path, *inherited, *(one for file in found.values() for one in file.search_path)}
+            entries = {*request.search_path, *inherited, *names.search_path}
             is_open = any(UNKNOWN in entry for entry in entries)
             if is_open:
-                texts = {text for file in found.values() for text in file.texts}
+                texts = {text for texts in names.texts.values() for text in texts}
                 entries |= {*self._all_directories, *texts, *(self._env[text] for text in texts & self._env.keys())}
             added = {posixpath.normpath(entry) for entry in entries if UNKNOWN not in entry}
             # Of the script's own directories, the first has precedence. The order of the others is not known.
             groups = [tuple(own), *((root,) for root in sorted(added) if self._list_modules(root))]
-            names = {name for file in found.values() for name in file.imports}
-            if not (pending := {(name, roots) for name in names for roots in groups} - searched):
-                break
-            searched |= pending
-            for module, path in sorted({one for name, roots in pending for one in self._find(name, roots)}):
-                found.setdefault(path, self._parse(module, path))
-        texts_by_file = {path: file.texts for path, file in found.items()}
-        return ScriptUses(sorted(found.keys() - {script}), _list_paths(texts_by_file), is_open)
+            imports = {name for file in found.values() for name in _list_imports(file, tuple(names.imports))}
+            if pending := {(name, roots) for name in imports for roots in groups} - searched:
+                searched |= pending
+                for module, path in sorted({one for name, roots in pending for one in self._find(name, roots)}):
+                    is_taken = any(one.name == module for one in found.values())
+                    found.setdefault(
+                        path, Source(f"{module}_{len(found)}" if is_taken else module, path, self._read_module(path))
+                    )
+            elif scanned < len(found):
+                scanned = len(found)
+                names = find_python_names(*found.values())
+            else:
+                return self._to_uses(script, names)._replace(modules=sorted(found.keys() - {script}), is_open=is_open)
+
+    def _to_uses(self, script: str, names: ScriptNames) -> ScriptUses:
+        paths = _list_paths(names.texts)
+        listings = set[Listing]()
+        for patterns in names.listings:
+            tails = [re.sub(f"^(\\./)?[{UNKNOWN}/]*{UNKNOWN}/", "", one) for one in patterns if _has_unknown_start(one)]
+            instead = next((f"**/{_to_glob(tail)}" if tail.strip("*/") else "*/*" for tail in tails), "")
+            for pattern in (one for one in patterns if not _has_unknown_start(one)):
+                wider = instead or (_to_glob(pattern) if UNKNOWN in pattern else "")
+                listings.add(Listing(script, _to_glob(pattern), wider))
+            # An unknown directory may be any that the script names, for example as the default of an option.
+            directories = [path for path in paths if tails and path[0] != "/" and os.path.isdir(self._join(path))]
+            listings.update(
+                Listing(script, _to_glob(f"{one}/{tail}"), instead) for one in directories for tail in tails
+            )
+        variables = sorted(name.replace(UNKNOWN, "*") for name in names.variables)
+        return ScriptUses((), paths, names.written, sorted(listings), variables, names.commands)
 
     def _join(self, path: str) -> str:
         return os.path.join(self._directory, path)
@@ -128,12 +171,10 @@ class ScriptScanner:
         with open_regular_file(os.path.realpath(self._join(path))) as file:
             return file.read()
 
-    def _parse(self, name: str, path: str) -> PythonPaths:
-        if (name, path) not in self._parsed:
-            package = name if path.endswith("/__init__.py") else name.rpartition(".")[0]
-            source = self._read(path) if path.endswith(".py") and self._is_allowed(path) else b""
-            self._parsed[name, path] = find_python_paths(source, path, package)
-        return self._parsed[name, path]
+    def _read_module(self, path: str) -> bytes:
+        if path not in self._contents:
+            self._contents[path] = self._read(path) if path.endswith(".py") and self._is_allowed(path) else b""
+        return self._contents[path]
 
     def _find(self, name: str, roots: Sequence[str]) -> Iterator[tuple[str, str]]:
         """Yield the name and the file of a module and of its packages, each from the first root that has it."""
@@ -194,6 +235,24 @@ class ScriptScanner:
         return found
 
 
+@lru_cache(maxsize=1_024)
+def _list_imports(file: Source, computed: Sequence[str]) -> set[str]:
+    """Return the modules that a file may import, given the names that any code passes to `import_module`."""
+    package = file.name if file.path.endswith("/__init__.py") else file.name.rpartition(".")[0]
+    absolute = (package + name if name.startswith(".") else name for name in computed)
+    return {*iter_imports(parse_any_source(file.content), package), *absolute}
+
+
+def _has_unknown_start(pattern: str) -> bool:
+    return pattern.removeprefix("./").startswith(f"{UNKNOWN}/") or pattern.removeprefix("./") == UNKNOWN
+
+
+def _to_glob(pattern: str) -> str:
+    """Return a normalized pattern of Warrener that matches at least what one of Python or R does."""
+    parts = posixpath.normpath(pattern).split("/")
+    return "/".join(part if part == "**" else re.sub(rf"([{UNKNOWN}*?]|\[[^]]*\])+", "*", part) for part in parts)
+
+
 def _list_paths(texts_by_file: Mapping[str, Iterable[str]]) -> list[str]:
     """Return the paths for which the texts in some files may stand: from the job's directory, or beside the file."""
     found = set[str]()
@@ -203,11 +262,3 @@ def _list_paths(texts_by_file: Mapping[str, Iterable[str]]) -> list[str]:
             if not posixpath.isabs(path):
                 found.add(posixpath.normpath(posixpath.join(posixpath.dirname(path), text)))
     return sorted(path for path in found if path.strip("./"))
-
-
-def _list_r_texts(code: str) -> Iterator[str]:
-    """Yield the strings in R code, and the paths that `file.path` joins from strings, unless it writes to them."""
-    for token in _R_TOKEN_PATTERN.finditer(code):
-        before = code[max(0, token.start() - _R_CONTEXT_CHARS) : token.start()]
-        if token[0][0] != "#" and not _R_WRITER_PATTERN.search(before):
-            yield "/".join(string[1:-1] for string in re.findall(_R_STRING, token[0], re.DOTALL))

@@ -8,17 +8,18 @@ from typing import Any
 import pytest
 
 from warrener.fs.python_imports import LocalModule
-from warrener_services.cli.relative_paths import find_relative_path
+from warrener_services.cli.working_directory import find_relative_path
 
 HEADER = (
-    "import os, subprocess as sp, tempfile; import pandas as pd; from pathlib import Path; from warrener import *\n"
+    "import library, os, subprocess as sp, tempfile; import pandas as pd; from pathlib import Path; "
+    "from warrener import shell, task\n"
 )
 
 
 def find(code: str, directory: Path, **arguments: Any) -> str:
     (directory / "data").mkdir()
-    module = LocalModule(Path("flow.py"), (HEADER + code).encode(), frozenset())
-    return find_relative_path([module], arguments, [directory])
+    module = LocalModule(Path("flow.py").absolute(), (HEADER + code).encode(), frozenset())
+    return find_relative_path({"flow": module}, "flow", arguments, [directory])
 
 
 @pytest.mark.parametrize(

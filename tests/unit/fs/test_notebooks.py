@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.notebooks import code_cell, format_notebook
 from warrener.fs.notebooks import hash_notebook_code, to_python_source
-from warrener.fs.python_paths import find_python_paths
+from warrener.fs.python_imports import iter_imports, parse_source
+from warrener.workflows.script_names import Source, find_python_names
 
 TEXT_CELL = {"cell_type": "markdown", "metadata": {}, "source": "import text"}
 OUTPUT = {"output_type": "stream", "name": "stdout", "text": "import output"}
@@ -41,6 +42,7 @@ def test_imports_and_paths_are_found_among_the_commands_of_ipython() -> None:
         "%%bash\nwc -l <c.txt",
         "%run setup.py",
     )
-    found = find_python_paths(to_python_source(notebook.encode()), "a.ipynb", "")
-    assert found.imports == {"one", "two"}
-    assert {text for text in found.texts if "." in text} == {"a.txt", "b.csv", "data/b.csv", "c.txt", "setup.py"}
+    source = to_python_source(notebook.encode())
+    assert {*iter_imports(parse_source(source), "")} == {"one", "two"}
+    texts = find_python_names(Source("__main__", "a.ipynb", source)).texts["a.ipynb"]
+    assert {text for text in texts if "." in text} == {"a.txt", "data/b.csv", "c.txt", "setup.py"}

@@ -18,6 +18,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 
 FILES = ("settings.json", "conf/a.json", "bin/beside.txt", "results/old.txt", "lib/tool.py", "lib/deep/other.py")
 SCRIPT = "bin/run.py"
+IMPORTS = "import glob, os, site, subprocess, sys\nfrom pathlib import Path\n"
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def create_reader(env: dict[str, str] | None = None) -> SourceReader:
 
 
 def resolve(project: Path, code: str, inherited: dict[str, str] | None = None, **job: Any) -> JobInputs:
-    (project / SCRIPT).write_text(code)
+    (project / SCRIPT).write_text(IMPORTS + code)
     spec = JobSpec(**{"shell": f"python {SCRIPT}", "directory": str(project), **job})
     return InputResolver(spec, FileView(), create_reader(inherited)).resolve()
 
@@ -75,7 +76,7 @@ def test_module_is_found_through_a_change_of_the_search_path(project: Path, chan
 
 
 def test_module_can_extend_the_search_path_and_name_files(project: Path) -> None:
-    (project / "bin/paths.py").write_text("sys.path.append('lib/deep')\nopen('settings.json')")
+    (project / "bin/paths.py").write_text("import sys\nsys.path.append('lib/deep')\nopen('settings.json')")
     assert list_files(resolve(project, "import paths, other")) == ["bin/paths.py", "lib/deep/other.py", "settings.json"]
 
 

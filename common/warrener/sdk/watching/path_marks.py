@@ -1,4 +1,4 @@
-"""The syntax of the patterns that stand for the paths in a package's code. See `warrener.packaging.path_patterns`."""
+"""The syntax of the patterns that stand for the paths in Python code. See `warrener.fs.python_scanner`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Fills a call's arguments and variables into the patterns for the paths that its code names.
 
-The patterns are in the package's graph; see `warrener.packaging.project_references`. This happens when the call is
+The patterns are in the package's graph; see `warrener.packaging.reachability`. This happens when the call is
 made, and executes none of the user's code. `named_files.py` then looks for the paths.
 """
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from warrener.fs.python_imports import LocalModule, list_with_parents
 
 FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
-_COMPREHENSIONS = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
-_SCOPES = FunctionNode | ast.Lambda | ast.ClassDef | _COMPREHENSIONS
+Comprehension = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
+_SCOPES = FunctionNode | ast.Lambda | ast.ClassDef | Comprehension
 _NAMED_BINDERS = FunctionNode | ast.ClassDef | ast.ExceptHandler | ast.MatchAs | ast.MatchStar | ast.MatchMapping
 _MAX_ATTRIBUTES = 30
 
@@ -54,6 +54,9 @@ class Target(NamedTuple):
         return self.definitions[0] if len(self.definitions) == 1 and not (self.modules or self.external) else None
 
 
+NO_TARGET = Target([], [], [], [])
+
+
 @dataclass
 class Module:
     """A local module.
@@ -65,6 +68,7 @@ class Module:
     """
 
     name: str
+    path: str
     package: str
     tree: ast.Module
     bindings: dict[str, list[ast.AST]] = field(default_factory=lambda: defaultdict(list))
@@ -103,7 +107,7 @@ class ModuleNames:
         self.modules = dict[str, Module]()
         for name in sorted(modules):
             package = name if modules[name].is_package else name.rpartition(".")[0]
-            module = self.modules[name] = Module(name, package, trees[name])
+            module = self.modules[name] = Module(name, str(modules[name].path), package, trees[name])
             for statement in (one for one in module.tree.body if not is_main_block(one)):
                 for node in iter_scope([statement]):
                     for alias, imported in module.iter_imports(node):
@@ -135,7 +139,7 @@ class ModuleNames:
         self, owner: str, name: str, rest: tuple[str, ...], target: Target
     ) -> Iterator[tuple[str, tuple[str, ...]]]:
         """Add the statements that bind one attribute of a module to `target`, and yield where else to look."""
-        module = self.modules.get(owner) or Module(owner, owner, ast.Module([], []))
+        module = self.modules.get(owner) or Module(owner, "", owner, ast.Module([], []))
         is_bound = bool(module.bindings.get(name) or module.imports.get(name))
         target.definitions.extend(Definition(owner, node, rest) for node in module.bindings.get(name, ()))
         for node, imported in module.imports.get(name, ()):
@@ -213,7 +217,7 @@ def iter_scope(nodes: Sequence[ast.AST]) -> Iterator[ast.AST]:
             pending += list_children(node)
         elif isinstance(node, FunctionNode | ast.Lambda):
             pending += list_header(node)
-        elif isinstance(node, _COMPREHENSIONS):
+        elif isinstance(node, Comprehension):
             pending += (inner.target for inner in list_nodes(node) if isinstance(inner, ast.NamedExpr))
 
 

@@ -1,0 +1,79 @@
+"""Finds the project's files that the calls of a Python workflow read, for a server that cannot see the project.
+
+The calls are not known before the run, so this takes from the code the commands of `shell`, the option `inputs`, and
+the arguments of tasks. They are resolved like those of a workflow file, with a wildcard for each computed part.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.shell_and_paths import normalize_path
+from warrener.files.manifest import Entry
+from warrener.fs.module_names import ModuleNames, get_called_name, list_nodes
+from warrener.fs.python_imports import LocalModule, parse_source
+from warrener.fs.python_scanner import PythonScanner, Variables
+from warrener.fs.python_variables import VariableIndex, get_function_name
+from warrener.sdk.watching.file_access import is_declared
+from warrener.sdk.watching.path_marks import PACKAGE, PARAMETER, UNKNOWN
+from warrener.sdk.workflow_function.task_fields import iter_fields
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.sources import list_sources
+from warrener.workflows.spec.directory import to_wildcards
+
+
+def list_call_sources(modules: Mapping[str, bytes], directory: str) -> list[Entry]:
+    """Return the files in a directory that some modules name for their calls, except those that they name as outputs.
+
+    Raises:
+        OSError: If a file cannot be examined.
+    """
+    texts = {*iter_call_texts(modules)}
+    outputs = (normalize_path(to_wildcards(text)) for field, text in texts if field == "outputs")
+    written = [path for path in outputs if path.strip("*/")]
+    workflow = {"workflow": "w", "directory": directory, "params": {"unknown": {"type": "string"}}}
+    entries = list[Entry]()
+    for field, text in (one for one in texts if one[0] != "outputs"):
+        job = {"shell": text} if field == "shell" else {"argv": ["true"], field: [text]}
+        with suppress(InvalidWorkflowError):  # If the workflow makes such a call, it gets the error.
+            entries += list_sources(WorkflowDefinition.parse({**workflow, "tasks": {"t": job}}), None)
+    return [entry for entry in entries if not is_declared(entry.path, written)]
+
+
+def iter_call_texts(modules: Mapping[str, bytes]) -> Iterator[tuple[str, str]]:
+    """Yield the texts that calls get, as templates, each after the field of a job that would have it."""
+    files = {name.removesuffix(".py"): LocalModule(Path(name), text, frozenset()) for name, text in modules.items()}
+    local = {
+        re.sub(r"/__init__$", "", name).replace("/", "."): one for name, one in files.items() if name not in modules
+    }
+    index = VariableIndex(ModuleNames(local, {name: parse_source(one.source) for name, one in local.items()}))
+    scanner = PythonScanner(index, Variables.CERTAIN)
+
+    def iter_texts(node: ast.AST) -> Iterator[str]:
+        match index.get_only_value(node) or node:
+            case ast.List(items) | ast.Tuple(items) | ast.Dict(values=items) if node not in seen:
+                seen.add(node)
+                yield from (text for item in items for text in iter_texts(item))
+            case _ if PACKAGE not in (pattern := scanner.list_values(node)[0]):
+                with suppress(ValueError):
+                    parts = iter_fields(PARAMETER.sub("{x}", pattern).replace(UNKNOWN, "{x}"))
+                    yield "".join(text + ("" if name is None else "{{ params.unknown }}") for text, name, _ in parts)
+
+    seen = set[ast.AST]()
+    nodes = [node for module in index.names.modules.values() for node in list_nodes(module.tree)]
+    functions = (node for node in nodes if isinstance(node, ast.FunctionDef))
+    tasks = {
+        one.name for one in functions if re.search(r"\b(task|workflow)\b", ast.unparse(ast.Tuple(one.decorator_list)))
+    }
+    for call in (node for node in nodes if isinstance(node, ast.Call)):
+        name = get_function_name(call)
+        takes_arguments = name in ("shell", *tasks) and get_called_name(call) != "options"
+        for key, node in (*enumerate(call.args), *((one.arg, one.value) for one in call.keywords)):
+            field = key if key in ("inputs", "outputs") else "shell" if (name, key) == ("shell", 0) else "args"
+            if takes_arguments or field == key:
+                yield from ((str(field), text) for text in iter_texts(node))
