@@ -2918,6 +2918,10 @@ components:
           default: false
           title: Lacks Script Files
           type: boolean
+        has_narrow_inputs:
+          default: false
+          title: Has Narrow Inputs
+          type: boolean
         chain:
           anyOf:
           - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -4606,6 +4610,11 @@ components:
           - type: 'null'
           default: null
           title: Directory Inode
+        results_dir:
+          default: ''
+          maxLength: 2000
+          title: Results Dir
+          type: string
         external_system:
           default: ''
           maxLength: 255

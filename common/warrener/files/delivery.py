@@ -36,7 +36,8 @@ from warrener.files.directory_store import (
     reject_name_collisions,
 )
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.files.manifest import Entry, Manifest
+from warrener.files.patterns import iter_parents
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.ignore_file import create_ignore_file
 from warrener.fs.locks import close_on_fork, try_lock

@@ -15,8 +15,9 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, NamedTuple
 
-from warrener.files.manifest import Entry, PathPatterns, is_inner_path, is_selected
+from warrener.files.manifest import Entry, is_inner_path
 from warrener.files.output_units import Origin
+from warrener.files.patterns import PathPatterns, is_selected
 from warrener.model.ids import get_creation_key, get_creation_time, is_run_id
 
 

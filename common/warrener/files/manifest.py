@@ -1,19 +1,24 @@
-"""Manifests, which list files with their digests, modes and modification times, and the patterns that select them."""
+"""Manifests, which list files with their digests, modes and modification times."""
 
 from __future__ import annotations
 
-import fnmatch
 import hashlib
 import json
 import posixpath
 import re
 import stat
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property, lru_cache
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import groupby, starmap
-from pathlib import PurePosixPath
 from typing import Literal, NamedTuple
+
+from warrener.files.patterns import (
+    PathPatterns,
+    is_match,
+    is_selected,
+    iter_parents,
+)
 
 KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
 """The form of the keys under which stores keep content: its SHA-256 digest, and the `tag` of a temporary output."""
@@ -207,7 +212,8 @@ class Manifest:
 
     def match(self, pattern: str) -> list[str]:
         """Return the paths that match a path or pattern themselves. `.` stands for those at the top level."""
-        return [entry.path for entry in self.select(pattern) if entry.path.count("/") == pattern.count("/")]
+        paths = (entry.path for entry in self.select(pattern))
+        return [path for path in paths if is_match(path, pattern) or (pattern == "." and "/" not in path)]
 
 
 def parse_entry(fields: Sequence[object]) -> Entry:
@@ -366,12 +372,6 @@ def is_user_table(origin: str) -> bool:
     return origin.startswith(f"{LAUNCH_FILES_DIR}/")
 
 
-def iter_parents(path: str) -> Iterator[str]:
-    """Yield the directories that contain a relative path, from the innermost outwards."""
-    while path := path.rpartition("/")[0]:
-        yield path
-
-
 def iter_stems(path: str) -> Iterator[str]:
     """Yield the paths of which a file would be a companion, such as `a.bam` and `a` for `a.bam.bai`.
 
@@ -416,87 +416,6 @@ def is_inner_link(link: Entry) -> bool:
     """Return whether a symbolic link stays inside the base directory, whatever other such links it passes through."""
     is_normal = posixpath.normpath(link.target) == link.target.removeprefix("./").removesuffix("/")
     return is_normal and is_inner_path(link.resolved_target)
-
-
-def matches_glob(pattern: str, name: str) -> bool:
-    """Return whether a name matches one path component. As in a shell, `*` does not match a leading dot."""
-    if "*" not in pattern:
-        return pattern == name
-    return _compile_glob(pattern)(name) is not None
-
-
-@lru_cache(maxsize=4_096)
-def _compile_glob(pattern: str) -> Callable[[str], object]:
-    only_star = pattern.replace("[", "[[]").replace("?", "[?]")
-    return re.compile(("" if pattern.startswith(".") else r"(?!\.)") + fnmatch.translate(only_star)).match
-
-
-def is_selected(path: str, pattern: str) -> bool:
-    """Return whether a path matches a pattern, or is inside a directory that does. `.` selects every path."""
-    if "*" not in pattern:
-        return pattern in (".", path) or path.startswith(f"{pattern}/")
-    expected = pattern.split("/")
-    parts = path.split("/")
-    return len(expected) <= len(parts) and all(map(matches_glob, expected, parts))
-
-
-def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
-    """Return whether any of `paths` equals, contains or lies inside a path that a pattern in `names` matches.
-
-    Args:
-        paths: Relative paths without wildcards.
-        names: Relative paths in which `*` stands for any characters except `/`.
-    """
-    patterns = PathPatterns(str(PurePosixPath(name)) for name in names)
-    return any(patterns.overlaps(str(PurePosixPath(path))) for path in paths)
-
-
-def may_overlap(first: str, second: str) -> bool:
-    """Return whether two paths or patterns may refer to the same file, or one may be inside the other."""
-
-    def may_match(one: str, other: str) -> bool:
-        if "*" not in one or "*" not in other:
-            return matches_glob(one, other) or matches_glob(other, one)
-        starts, ends = (sorted((split(one), split(other)), key=len) for split in (_get_prefix, _get_suffix))
-        return starts[1].startswith(starts[0]) and ends[1].endswith(ends[0])
-
-    return all(map(may_match, PurePosixPath(first).parts, PurePosixPath(second).parts))
-
-
-def _get_prefix(pattern: str) -> str:
-    return pattern.partition("*")[0]
-
-
-def _get_suffix(pattern: str) -> str:
-    return pattern.rpartition("*")[2]
-
-
-class PathPatterns:
-    """Tests many paths against many normalized paths and patterns. `path in patterns` is `is_selected` for any."""
-
-    def __init__(self, patterns: Iterable[str]) -> None:
-        self._plain = set(patterns)
-        self._globs = [pattern for pattern in self._plain if "*" in pattern]
-
-    def __contains__(self, path: str) -> bool:
-        name = path
-        while name not in self._plain:
-            if not (name := name.rpartition("/")[0]):
-                return bool(self._globs) and any(is_selected(path, pattern) for pattern in self._globs)
-        return True
-
-    @cached_property
-    def _parents(self) -> set[str]:
-        return {parent for pattern in self._plain for parent in iter_parents(pattern)}
-
-    def overlaps(self, path: str) -> bool:
-        """Return whether a path is selected, or is a directory that may contain a path that is."""
-        parts = path.split("/")
-        return (
-            path in self
-            or path in self._parents
-            or any(all(map(matches_glob, pattern.split("/"), parts)) for pattern in self._globs)
-        )
 
 
 def describe_file_change(before: Mapping[str, str], after: Mapping[str, str]) -> str:

@@ -24,7 +24,8 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 from weakref import WeakKeyDictionary
 
-from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, is_inner_path, is_selected, iter_parents
+from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, is_inner_path
+from warrener.files.patterns import is_selected, iter_parents
 
 Origin = tuple[str, str]
 """A unit, and the path of one of its members."""

@@ -15,7 +15,8 @@ from cachetools import LRUCache
 
 from warrener.core.errors import TaskFailedError
 from warrener.files.base import MissingContentError, ignore_wait
-from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
+from warrener.files.manifest import Entry, Manifest, compute_fast_digest
+from warrener.files.patterns import iter_parents
 from warrener.files.run_directory import set_run_directory_access, update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.uploads import UploadStore

@@ -22,7 +22,8 @@ from pathlib import Path
 from warrener.core.system.files import try_reflink
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
-from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.files.manifest import Entry, Manifest
+from warrener.files.patterns import iter_parents
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.locks import lock_if_supported
 from warrener.fs.permissions import create_private_directories, get_group, get_umask, set_group

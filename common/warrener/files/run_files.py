@@ -29,15 +29,8 @@ from warrener.files.base import (
 )
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
-from warrener.files.manifest import (
-    FUNCTIONS_DIR,
-    UPLOAD_STORE,
-    VARIABLES_DIR,
-    Entry,
-    FileView,
-    Manifest,
-    is_selected,
-)
+from warrener.files.manifest import FUNCTIONS_DIR, UPLOAD_STORE, VARIABLES_DIR, Entry, FileView, Manifest
+from warrener.files.patterns import is_selected
 from warrener.files.relay import open_relayed_store
 from warrener.files.uploads import UploadStore, list_scripts, place_files
 from warrener.files.workspace import open_store

@@ -42,14 +42,12 @@ from warrener.files.manifest import (
     WAL_SUFFIX,
     Entry,
     Manifest,
-    PathPatterns,
     find_volatile_root,
     is_inner_link,
     is_inner_path,
-    is_selected,
-    iter_parents,
     parse_entry,
 )
+from warrener.files.patterns import PathPatterns, glob_paths, is_selected, iter_parents
 from warrener.files.undeclared_files import make_room, replace_undeclared
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.overlap import MIN_OVERLAPPED_BYTES, meanwhile
@@ -761,7 +759,7 @@ def _list_downloads(inputs: Sequence[Entry]) -> set[str]:
 def iter_project_files(directory: Path, patterns: Iterable[str]) -> Iterator[tuple[str, Path, os.stat_result]]:
     """Yield the name, path and status of what patterns select in a directory. No symbolic link may lead out of it."""
     for pattern in patterns:
-        for match in sorted(directory.glob(pattern.replace("[", "[[]").replace("?", "[?]").replace("**", "*"))):
+        for match in glob_paths(directory, pattern):
             name = str(match.relative_to(directory))
             if is_selected(name, pattern):
                 path = match.parent.resolve() / match.name

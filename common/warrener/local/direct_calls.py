@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import json
 import os
 import subprocess
@@ -13,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from warrener.files.patterns import match_source_paths
 from warrener.formats.durations import parse_duration
 from warrener.formats.json_utils import Json
 from warrener.local.prompts import ask_for_values
@@ -66,14 +66,14 @@ def _run_command(command: str, builder: FieldBuilder) -> Any:
 
 
 def _match_files(pattern: str) -> list[str]:
-    return glob.glob("*".join(map(glob.escape, pattern.split("*"))))  # noqa: PTH207
+    return match_source_paths(Path(), pattern)
 
 
 def _wait_for_file(condition: Mapping[str, Json]) -> Json:
     if "file" not in condition:
         raise ValueError("outside a run, a workflow can wait only for a File")
     until_s = time.monotonic() + _to_seconds(condition.get("timeout", float("inf")))
-    while not (files := sorted(glob.glob(condition["file"]))):  # noqa: PTH207
+    while not (files := sorted(_match_files(condition["file"]))):
         if time.monotonic() > until_s:
             raise TimeoutError(f"{condition['file']} has not appeared")
         time.sleep(_POLL_INTERVAL_S)

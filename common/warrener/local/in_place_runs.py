@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from warrener.client.remote.locations import find_project
 from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError, NotFoundError
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.files.manifest import is_selected
+from warrener.files.patterns import is_selected
 from warrener.local.published_files import list_published_files
 from warrener.model.run_states import RunState
 from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind

@@ -172,6 +172,8 @@ class InputQuery(MessageModel):
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
     lacks_script_files: bool = False
     """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
+    has_narrow_inputs: bool = False
+    """Whether `recorded` may lack variables, listings and files that count now. They are then no change."""
     chain: RunIdText | None = None
     """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
     attempt: Annotated[str, StringConstraints(pattern=r"^[\w-]{0,100}$")] = ""

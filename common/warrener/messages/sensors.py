@@ -33,6 +33,8 @@ class SensorCheck(MessageModel):
     done_marker: _Location = ""
     directory: Annotated[str, Field(max_length=4_096)] | None = None
     directory_inode: int | None = Field(default=None, ge=0, le=2**64 - 1)
+    results_dir: _Location = ""
+    """The directory inside it to which the workflow publishes, and which `**` does not search."""
     external_system: ShortString = ""
     job: Json = None
 

@@ -6,6 +6,10 @@ from collections.abc import Mapping
 
 PACKAGES_PART = "packages: "
 """The beginning of the name of the part of a cache key that stands for an environment. Its latest change follows."""
+LISTED_PART = "a file in "
+"""Likewise for the files that a script lists in place. Their pattern follows."""
+REVISION_PART = "rules: "
+"""The name of the part that keeps a job from results which an older version of Warrener may have got wrong."""
 _MAX_NAMED_CHANGES = 3
 _MAX_VERSION_CHARS = 30
 

@@ -29,9 +29,8 @@ from warrener.files.manifest import (
     Manifest,
     drop_volatile,
     is_inner_path,
-    is_selected,
-    iter_parents,
 )
+from warrener.files.patterns import is_selected, iter_parents
 from warrener.formats.json_utils import Json
 from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files

@@ -583,7 +583,7 @@ class ContainerJobRunner(JobRunner):
 
 def expand_input(pattern: str) -> dict[str, str]:
     """Return the mounts, as sources by path, that make an input readable, including the symlinks in its directories."""
-    matches = glob.glob("*".join(map(glob.escape, pattern.split("*"))))
+    matches = glob.glob("*".join(map(glob.escape, pattern.split("*"))), recursive=True)
     mounts = {match: os.path.realpath(match) for match in matches}
     pending = [(Path(path), Path(source)) for path, source in mounts.items()]
     for path, source in pending:

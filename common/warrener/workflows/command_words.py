@@ -29,6 +29,10 @@ _PYTHON_PATTERN = re.compile(r"(?:.*/)?python[\d.]*")
 _PYTHON_DOCUMENT_PATTERN = re.compile(
     r"""\bpython[\d.]* [^\n<]{0,1000}<<-? ?(['"]?)(\w+)\1[^\n]*\n(.*?)(?:^\s*\2$|\Z)""", re.DOTALL | re.MULTILINE
 )
+_BACKGROUND_PATTERN = re.compile(r"(?<![&>|<])&(?![&>\w])|\b(?:coproc|setsid)\b")
+_EXPANSION_PATTERN = re.compile(r"\$\{?([A-Za-z_]\w*)")
+_ASSIGNMENT_PATTERN = re.compile(r"(?m)^(?:export |readonly )?(\w+)=.*|^[ \t]*(?:for (\w+) in\b|local (\w+))")
+"""Matches the assignments that are certain to be executed. An indented one may depend on a condition."""
 _MAX_WORD_LENGTH = 4096
 _R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
 
@@ -42,12 +46,18 @@ class CommandWord(NamedTuple):
 
     text: str
     is_fragment: bool = False
-    use: Literal["read", "program", "redirect", "append", "python", "module", "literal"] = "read"
+    use: Literal["read", "program", "redirect", "append", "python", "module", "literal", "variable", "syntax"] = "read"
     """`redirect` for the target of `>`, `append` for that of only `>>`, and `program` for a name on the search path.
 
     `python` is for code that the command gives to Python, `module` for a file that Python code imports, and `literal`
-    for a text in Python or R code.
+    for a text in Python or R code. `variable` is for an environment variable that a script reads, and may have `*`.
     """
+
+
+BACKGROUND_WORD = CommandWord("&", is_fragment=True, use="syntax")
+"""Says that a process may outlive the command that starts it."""
+NOTEBOOK_COMMAND_WORD = CommandWord("!", is_fragment=True, use="syntax")
+"""Says that a notebook runs a shell command."""
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
@@ -101,7 +111,19 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
         operator = token[0] if kind == "write" else ""
     documents = (dedent(found[3]) for found in _PYTHON_DOCUMENT_PATTERN.finditer(script)) if "<<" in script else ()
     code = (CommandWord(text, is_fragment=True, use="python") for text in documents)
-    return [*(word for command in commands for word in _split_command(command)), *redirects.values(), *code]
+    words = [*(word for command in commands for word in _split_command(command)), *redirects.values(), *code]
+    is_left_running = ">(" in script or _BACKGROUND_PATTERN.search(script.rpartition("wait")[2])
+    return [*words, BACKGROUND_WORD] if is_left_running else words
+
+
+def list_variable_words(script: str) -> list[CommandWord]:
+    """Return the variables that a shell script may take from its environment."""
+    assigned_at = {
+        found[found.lastindex or 0]: found.end() for found in reversed([*_ASSIGNMENT_PATTERN.finditer(script)])
+    }
+    uses = _EXPANSION_PATTERN.finditer(script)
+    names = {use[1] for use in uses if use.start() < assigned_at.get(use[1], len(script))}
+    return [CommandWord(name, is_fragment=True, use="variable") for name in sorted(names)]
 
 
 def list_sourced_words(code: str, path: str) -> list[CommandWord]:

@@ -29,7 +29,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView, is_selected, is_user_table
+from warrener.files.manifest import FileView, is_user_table
+from warrener.files.patterns import is_selected, iter_matching_parents, iter_source_paths, skips
 from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.files.workspace import format_names
 from warrener.formats.json_utils import Json
@@ -38,7 +39,7 @@ from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer
-from warrener.workflows.job_inputs import SourceReader, iter_source_paths, suggest_path
+from warrener.workflows.job_inputs import SourceReader, suggest_path
 from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import ItemPath
 from warrener.workflows.planning.map_items import (
@@ -300,18 +301,17 @@ def list_glob_items(
     paths = list[str]()
     places = list[str]()
     if spec.in_run and upstream is not None and not is_external_path(pattern):
-        depth = pattern.count("/") + 1
-        paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
+        paths += {path for entry in upstream.select(pattern) for path in iter_matching_parents(entry.path, pattern)}
         places.append("the outputs of the upstream tasks")
     uploaded = list[str]()
     if upload is not None and not is_external_path(pattern):
-        uploaded += upload.manifest.match(pattern)
+        uploaded += (path for path in upload.manifest.match(pattern) if not skips(pattern, path, spec.results_dir))
         places.append("the uploaded files")
     fixed = pattern.partition("*")[0].rpartition("/")[0]
     if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
-    local, examined = tee(iter_source_paths(base, pattern) if base else ())
+    local, examined = tee(iter_source_paths(base, pattern, spec.results_dir) if base else ())
     sources = (path for path in chain(uploaded, local) if upstream is None or not upstream.is_replaced(path))
     items = _match(spec, chain(paths, sources), max_items)
     reader = SourceReader(access, None)

@@ -26,13 +26,13 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from functools import lru_cache, partial
-from itertools import chain, filterfalse, islice, takewhile
+from functools import lru_cache
+from itertools import filterfalse, islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import R_SUFFIXES, is_external_path, is_url, normalize_path
+from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, is_external_path, is_url, normalize_path
 from warrener.files.base import AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache, is_settled
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
@@ -43,14 +43,21 @@ from warrener.files.manifest import (
     Entry,
     FileView,
     Manifest,
-    PathPatterns,
     compute_fast_digest,
     is_inner_path,
+    iter_stems,
+)
+from warrener.files.patterns import (
+    PathPatterns,
+    descend,
+    is_recursive,
     is_selected,
     iter_parents,
-    iter_stems,
+    iter_source_paths,
+    match_source_paths,
     matches_glob,
     may_overlap,
+    skips,
 )
 from warrener.files.workspace import iter_project_files
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX
@@ -58,13 +65,17 @@ from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolve
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.workflows.command_words import (
+    BACKGROUND_WORD,
+    NOTEBOOK_COMMAND_WORD,
     CommandWord,
     list_argument_words,
     list_command_words,
     list_script_words,
     list_sourced_words,
+    list_variable_words,
 )
-from warrener.workflows.script_uses import ScriptRequest, ScriptScanner, ScriptUses
+from warrener.workflows.listed_files import JobPaths, describe_undeclared, find_undeclared, select_listed_in_place
+from warrener.workflows.script_uses import Listing, ScriptRequest, ScriptScanner, ScriptUses
 
 if TYPE_CHECKING:
     from warrener.workflows.spec.task_kinds import JobSpec
@@ -111,6 +122,10 @@ class JobInputs(NamedTuple):
         code: The paths of the scripts and modules among the entries.
         probes: All that was found out about the workflow's directory, apart from the contents of the entries. It is
             None if the job gets something that these cannot describe, such as a whole directory.
+        script_patterns: The patterns that its scripts list, and the paths in its shell scripts.
+        listed: The patterns whose files its scripts find in place.
+        undeclared: The listings that would find nothing in its private directory, if `resolve` has not failed for them.
+        written: The paths to which its scripts only write.
     """
 
     entries: Sequence[Entry]
@@ -120,6 +135,10 @@ class JobInputs(NamedTuple):
     conflicts: Sequence[str]
     code: Collection[str]
     probes: Probes | None
+    script_patterns: Collection[str]
+    listed: Sequence[str]
+    undeclared: Sequence[Listing]
+    written: Collection[str]
 
 
 class SourceReader:
@@ -368,6 +387,9 @@ class InputResolver:
         self._ignored: set[str] = set()
         self._named: list[str] = []
         self._code: set[str] = set()
+        self._listings: set[Listing] = set()
+        self._script_texts: set[str] = set()
+        self._script_outputs: set[str] = set()
         self._probes: Probes = {}
         self._is_traceable = spec.function is None
         self._is_private = True
@@ -410,7 +432,7 @@ class InputResolver:
             direct: The tasks whose temporary outputs the job gets even if it does not declare or name them.
             earlier: Upstream outputs that it gets in any case, because it got them when it last ran.
             is_fast: Whether the size and time of a large file that is read in place stand for its content.
-            missing_ok: Whether to ignore declared inputs that do not exist.
+            missing_ok: Whether to ignore that inputs do not exist, because upstream tasks may not have run.
             left: The real paths of the files that a cached function has written when it last ran.
             tried: The paths that a cached function has tried to open. Those that exist now are inputs.
 
@@ -440,6 +462,9 @@ class InputResolver:
                 f"the job's script uses {', '.join(outside[:_MAX_NAMED_PATHS])} outside the workflow's directory; add "
                 "that to inputs, or give the task `workdir: project`",
             )
+        undeclared, listed = self._check_listings(declared) if self._listings else ([], [])
+        if undeclared and not missing_ok:
+            raise TaskFailedError(FailureCause.REJECTED, describe_undeclared(undeclared))
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
@@ -460,10 +485,40 @@ class InputResolver:
         named = [*dict.fromkeys(self._named)]
         conflicts = [entry.path for entry in given if _is_conflict(entry)]
         ignored = sorted(self._ignored.difference(self._found))
-        probes = self._probes if self._is_traceable and is_private else None
+        probes = self._probes if self._is_traceable and is_private and not listed else None
         return JobInputs(
-            entries, AbsoluteInputs(absolute, named, is_fast, used), ignored, words, conflicts, self._code, probes
+            entries,
+            AbsoluteInputs(absolute, named, is_fast, used),
+            ignored,
+            words,
+            conflicts,
+            self._code,
+            probes,
+            script_patterns={*self._script_texts, *(listing.pattern for listing in self._listings)},
+            listed=listed,
+            undeclared=undeclared,
+            written=self._script_outputs,
         )
+
+    def _check_listings(self, declared: Iterable[str]) -> tuple[list[Listing], list[str]]:
+        """Return the `undeclared` and the `listed` of `JobInputs`, given the paths of the declared inputs."""
+        spec = self._spec
+        words = {normalize_path(word.text) for word in list_job_words(spec) if word.use == "read"}
+        named = PathPatterns(word for word in words if word.strip("*."))
+        given = {*declared, *(path for path in self._found if path in named), *(one for one in words if one[:1] == "/")}
+        given -= {*self._code, *spec.files, *(one for one in words if one.startswith(_VIRTUAL_DIRECTORIES))}
+        given.update(get_input_path(name) for name in spec.inputs if name not in self._found)
+        job = JobPaths(given, spec.outputs)
+        undeclared = find_undeclared(self._listings, job, self._iter_missing) if self._is_private else []
+        return undeclared, select_listed_in_place(self._listings, job, is_private=self._is_private)
+
+    def _iter_missing(self, pattern: str) -> Iterator[str]:
+        """Yield the sources and the outputs of other tasks that a pattern matches, and that the job does not get."""
+        sources = filterfalse(self._is_left_over, self._match_sources(pattern))
+        outputs = [entry.path for entry in self._upstream.select(pattern)]
+        outputs += (path for path in self._spec.workflow_outputs if "/" in pattern and is_selected(path, pattern))
+        present = {parent for path in self._found for parent in iter_parents(path)}
+        return (path for path in (*sources, *outputs) if path not in self._found and path not in present)
 
     def _probe(self, kind: ProbeKind, name: str) -> Sequence[str]:
         if self._directory is None:
@@ -546,7 +601,11 @@ class InputResolver:
     def _match_sources(self, name: str) -> list[str]:
         if "*" not in name:
             return [name] if name in self._uploaded.entries or self._is_source(name) else []
-        return [*dict.fromkeys((*self._uploaded.match(name), *self._probe("glob", name)))]
+        uploaded = (path for path in self._uploaded.match(name) if not skips(name, path, self._spec.results_dir))
+        if self._directory is None or not is_recursive(name):
+            return [*dict.fromkeys((*uploaded, *self._probe("glob", name)))]
+        self._is_traceable = False  # A probe does not know where the workflow publishes.
+        return [*dict.fromkeys((*uploaded, *match_source_paths(self._directory, name, self._spec.results_dir)))]
 
     def _is_source(self, name: str) -> bool:
         return bool(self._probe("type", name))
@@ -630,6 +689,7 @@ class InputResolver:
                     scanned.add(script.path)
                     self._code.update([script.path] if _is_code(script) or script.path == self._spec.notebook else ())
                     more += () if word.use == "module" else self._list_script_words(script, seen)
+            self._script_texts.update(normalize_path(one.text) for one in more if one.use == "read")
             more = [word for word in dict.fromkeys(more) if word not in seen]
             seen.update(more)
             pending += more
@@ -833,14 +893,14 @@ class InputResolver:
         """Return the result of `_list_script_words` for one of the job's own `files`."""
         text = self._spec.files[name]
         if name.endswith(".sh"):
-            return list_script_words(text, self._spec.env)
+            return [*list_script_words(text, self._spec.env), *list_variable_words(text)]
         is_script = name.endswith((".py", *R_SUFFIXES)) or self._is_executed_notebook(name)
         return self._list_used_words(ScriptRequest(name, text), job_words) if is_script else []
 
     def _list_used_words(
         self, request: ScriptRequest, job_words: Collection[CommandWord], *, is_uploaded: bool | None = None
     ) -> list[CommandWord]:
-        """Return the modules that Python or R code imports, and the files that it names."""
+        """Return the modules that Python or R code imports, and the files and the variables that it names."""
         is_uploaded = self._upload is not None if is_uploaded is None else is_uploaded
         base = self._upload.scripts_dir if self._upload and is_uploaded else self._directory
         if base is None:
@@ -854,7 +914,13 @@ class InputResolver:
             uses = self._reader.scan_script(text, base, is_upload=is_uploaded)
         existing = self._uploaded.entries if is_uploaded else {*self._probe("script", text)}
         paths = (path for path in uses.paths if path in existing or path[0] == "/" or self._upstream.select(path))
+        if self._spec.function is None:
+            self._listings.update(uses.listings)
+            self._script_outputs.update(uses.written)
         return [
+            *([BACKGROUND_WORD] if any(">(" in text for text in uses.commands) else ()),
+            *([NOTEBOOK_COMMAND_WORD] if uses.commands and request.path.endswith(NOTEBOOK_SUFFIX) else ()),
+            *(CommandWord(name, is_fragment=True, use="variable") for name in uses.variables),
             *(CommandWord(path, is_fragment=True, use="literal") for path in paths),
             *(CommandWord(path, is_fragment=True, use="module") for path in uses.modules),
         ]
@@ -873,7 +939,7 @@ class InputResolver:
                 text = _read_script(path)
                 if script.path.endswith(R_SUFFIXES):
                     return list_sourced_words(text, script.path)
-                return [*dict.fromkeys(list_script_words(text, self._spec.env))]
+                return [*dict.fromkeys(list_script_words(text, self._spec.env)), *list_variable_words(text)]
             if script.path.endswith(".py") or "python" in first_line:
                 return None
         return []
@@ -927,8 +993,10 @@ def list_current(
         if root and (directory / root.path).is_dir() and not os.path.lexists(directory / name):
             del found[name]
     for root_path in (path for path in outputs.project_dirs if pattern and may_overlap(path, pattern)):
-        inner = "/".join((root_path, *pattern.split("/")[root_path.count("/") + 1 :]))
-        for name, _, _ in iter_project_files(directory, [inner]):
+        rests = {pattern}
+        for part in root_path.split("/"):
+            rests = {""} if "" in rests or pattern == "." else descend(rests, part)
+        for name, _, _ in iter_project_files(directory, [f"{root_path}/{rest}".rstrip("/") for rest in rests]):
             if name not in found and (root := outputs.find_project_dir(name)) and (directory / name).exists():
                 found[name] = next(reader.list_entries(name, directory / name))._replace(task=root.task)
     for name, entry in found.items():
@@ -993,31 +1061,6 @@ def _iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tup
     elif isinstance(node, (list, dict)):
         for item in node.values() if isinstance(node, dict) else node:
             yield from _iter_argument_texts(item, is_path=is_path)
-
-
-def match_source_paths(directory: Path, pattern: str) -> list[str]:
-    """Return the existing paths that match a pattern, following symlinks. A relative one is relative to `directory`."""
-    return sorted(iter_source_paths(directory, pattern), key=lambda path: path.split("/"))
-
-
-def iter_source_paths(directory: Path, pattern: str) -> Iterator[str]:
-    """Yield the results of `match_source_paths` in any order, and read no more of a directory than is needed."""
-    paths: Iterator[str] = iter(["/" if pattern.startswith("/") else ""])
-    for part in filter(None, pattern.split("/")):
-        paths = chain.from_iterable(map(partial(_iter_children, directory, part), paths))
-    return paths
-
-
-def _iter_children(directory: Path, part: str, parent: str) -> Iterator[str]:
-    prefix = os.path.join(parent, "")
-    if "*" not in part:
-        if os.path.exists(_join(directory, prefix + part)):
-            yield prefix + part
-        return
-    with suppress(OSError), os.scandir(directory / prefix) as entries:
-        for entry in entries:
-            if matches_glob(part, entry.name) and (not entry.is_symlink() or os.path.exists(entry.path)):
-                yield prefix + entry.name
 
 
 def suggest_path(directory: Path, name: str) -> str:

@@ -13,19 +13,11 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery import Delivery
 from warrener.files.delivery_record import Publication
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import (
-    Entry,
-    FileView,
-    InvalidManifestError,
-    Manifest,
-    PathPatterns,
-    is_selected,
-    parse_entry,
-)
+from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, parse_entry
 from warrener.files.output_units import Lineage
+from warrener.files.patterns import PathPatterns, is_selected, iter_matching_parents, match_source_paths
 from warrener.files.workspace import format_names
 from warrener.sdk.watching.file_access import list_file_versions
-from warrener.workflows.job_inputs import match_source_paths
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 
 RESULT_LIST = ".published.json"
@@ -134,7 +126,7 @@ def list_requested(spec: StageTaskSpec, outputs: FileView) -> StageTaskSpec:
         if not (entries := outputs.select(pattern)):
             message = f"no task has written {pattern}; check its spelling, and whether its task was skipped"
             raise TaskFailedError(FailureCause.REJECTED, message)
-        paths.update("/".join(entry.path.split("/")[: pattern.count("/") + 1]) for entry in entries)
+        paths.update(next(iter_matching_parents(entry.path, pattern)) for entry in entries)
     return spec.model_copy(update={"publish": spec.publish.model_copy(update={"files": tuple(sorted(paths))})})
 
 

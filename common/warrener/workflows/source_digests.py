@@ -16,11 +16,12 @@ from urllib.parse import unquote
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.files.patterns import match_source_paths
 from warrener.files.transfers.base import ObjectStoreTransfer, is_object_url
 from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread
 from warrener.workflows.item_sources import list_glob_items, list_url_glob_items, read_source_file
-from warrener.workflows.job_inputs import SourceReader, match_source_paths
+from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ItemSourceSpec
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 

@@ -31,14 +31,8 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import (
-    NO_TASK,
-    Entry,
-    PathPatterns,
-    compute_fast_digest,
-    drop_volatile,
-    iter_stems,
-)
+from warrener.files.manifest import NO_TASK, Entry, compute_fast_digest, drop_volatile, iter_stems
+from warrener.files.patterns import PathPatterns
 from warrener.fs.safe_io import open_resolved_fd
 from warrener.sdk.watching.write_log import WriteLog, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec

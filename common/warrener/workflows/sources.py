@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from graphlib import TopologicalSorter
-from itertools import islice, product
+from itertools import chain, islice, product
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -24,7 +24,8 @@ from pydantic import ValidationError
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
-from warrener.files.manifest import Entry, FileView, has_overlap
+from warrener.files.manifest import Entry, FileView
+from warrener.files.patterns import DEFAULT_RESULTS_DIR, has_overlap, iter_source_paths, match_source_paths
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.formats.yaml_shorthands import ensure_list
@@ -38,13 +39,8 @@ from warrener.workflows.item_sources import (
     list_glob_items,
     read_source_file,
 )
-from warrener.workflows.job_inputs import (
-    InputResolver,
-    SourceReader,
-    iter_source_paths,
-    match_source_paths,
-    suggest_path,
-)
+from warrener.workflows.job_inputs import InputResolver, SourceReader, suggest_path
+from warrener.workflows.listed_files import describe_undeclared
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.graph import ITEM_CHAIN_ADVICE
 from warrener.workflows.planning.item_builder import LinkedItems, build_items, finish, iter_input_paths
@@ -72,6 +68,8 @@ from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 
 _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
+_CODE_PATTERN = re.compile(r'needs_directory|python|"files"')
+"""Matches the spec of each job that may run a script."""
 _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _MAX_SAMPLED_ITEMS = 20
@@ -100,6 +98,8 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
     run = KnownRun(definition, params)
     directory = Path(definition.directory or "/")
     patterns = {*run.iter_copied_and_listed_paths()}
+    results_dirs = (task.spec["results_dir"] for task in run.templates if "results_dir" in task.spec)
+    results_dir = next(results_dirs, DEFAULT_RESULTS_DIR)
     for job in (task for task in run.templates if task.kind is TaskKind.JOB):
         is_open = False
         for item in run.list_items(job.n):
@@ -113,7 +113,7 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
                 patterns.update(word.text for word in iter_mentioned_paths(job.spec) if not word.is_fragment)
         patterns.update(run.iter_open_paths(job) if is_open else ())
     for pattern in (one for one in patterns if not one.startswith("/") or one.startswith(f"{directory}/")):
-        matches = match_source_paths(directory, pattern)
+        matches = match_source_paths(directory, pattern, results_dir)
         files = (match for match in matches if (directory / match).is_file())
         for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
             found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name, is_whole=True))
@@ -203,11 +203,27 @@ def find_missing_inputs(
     run = KnownRun(definition, params)
     if notes is not None:
         notes += dict.fromkeys(run.notes)
-    for problem in run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway):
+    missing = run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway)
+    for problem in chain(missing, _find_undeclared_listings(run) if definition.directory else ()):
         problems.setdefault((problem.path, problem.message), problem)
         if len(problems) > MAX_PROBLEMS:
             break
     return list(problems.values())
+
+
+def _find_undeclared_listings(run: KnownRun) -> Iterator[ValidationProblem]:
+    """Yield a problem for each task whose scripts list files of the project that its jobs would not get."""
+    reader = SourceReader(_OWN_FILES, None)
+    for task in (task for task in run.templates if task.kind is TaskKind.JOB and task.n not in run.optional):
+        is_command = "function" not in task.spec and task.spec.get("workdir") != "project"
+        if not is_command or not _CODE_PATTERN.search(task.spec_json):
+            continue
+        with suppress(ValidationError, TaskFailedError, OSError):  # The job itself reports this.
+            spec = JobSpec.model_validate(run.render(task, run.list_items(task.n)[0]), context=UNRENDERED_CONTEXT)
+            inputs = [*spec.inputs] or run.list_upstream_outputs(task.n)
+            spec = spec.model_copy(update={"inputs": tuple(map(to_wildcards, inputs))})
+            if undeclared := InputResolver(spec, FileView(), reader).resolve(missing_ok=True).undeclared:
+                yield ValidationProblem(("tasks", task.name), describe_undeclared(undeclared))
 
 
 def _find_jobs_in_project(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:
@@ -437,6 +453,11 @@ class KnownRun:
             variables = {name: value for name, value in item.variables.items() if value != UNKNOWN}
             found.append(build_context({"known": {}, "gathered": gathered}, {}, variables))
         return [*found, {}] if not found or n in self._partial else found
+
+    def list_upstream_outputs(self, n: int) -> list[str]:
+        """Return what the tasks before one may write, which a job without `inputs` gets."""
+        upstream = [self.templates[m] for m in find_downstream({n}, lambda m: self.planned[m].needs) if m != n]
+        return ["*"] if any(map(may_create_any_file, upstream)) else [*chain(*map(list_outputs, upstream))]
 
     def _get_source(self, n: int) -> ItemSourceSpec | None:
         return listing.source if (listing := self._get_listing(n)) else None

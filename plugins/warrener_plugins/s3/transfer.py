@@ -18,7 +18,7 @@ from typing import Final, Self
 
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
-from warrener.files.manifest import matches_glob
+from warrener.files.patterns import descend
 from warrener.files.transfers.base import (
     DirectoryManifest,
     DirectoryManifestEntry,
@@ -176,16 +176,21 @@ class S3Transfer(ObjectStoreTransfer):
         base = get_base_dir(pattern)
         budget = iter(range(MAX_ENTRIES))
 
-        async def match_name(name: str, directory: str) -> list[S3Object]:
-            entries = await self._list(directory + name.partition("*")[0], pattern, budget, recursive=False)
+        async def list_children(place: tuple[str, set[str]]) -> list[tuple[S3Object, set[str]]]:
+            directory, patterns = place
+            start = min(patterns).partition("/")[0].partition("*")[0] if len(patterns) == 1 else ""
+            entries = await self._list(directory + start, pattern, budget, recursive=False)
             children = (entry for entry in entries if entry.url != directory)
-            return [entry for entry in children if matches_glob(name, entry.url[len(directory) :].removesuffix("/"))]
+            return [(one, descend(patterns, one.url[len(directory) :].removesuffix("/"))) for one in children]
 
-        matches = [S3Object(base, 0, 0, "")]
-        for name in pattern[len(base) :].removesuffix("/").split("/"):
-            directories = [match.url for match in matches if match.url.endswith("/")]
-            listings = await map_concurrently(partial(match_name, name), directories, _CONCURRENT_REQUESTS)
-            matches = [_validate_key(entry, pattern) for entries in listings for entry in entries]
+        matches = list[S3Object]()
+        level = [(base, {pattern[len(base) :].removesuffix("/")})]
+        while level:
+            listings = await map_concurrently(list_children, level, _CONCURRENT_REQUESTS)
+            found = [(entry, rests) for entries in listings for entry, rests in entries]
+            matches += (_validate_key(entry, pattern) for entry, rests in found if "" in rests)
+            directories = ((entry, rests) for entry, rests in found if entry.url.endswith("/") and any(rests))
+            level = [(_validate_key(entry, pattern).url, rests - {""}) for entry, rests in directories]
         return matches
 
     async def _find(self, url: str) -> list[S3Object]:

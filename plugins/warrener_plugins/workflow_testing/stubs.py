@@ -337,7 +337,7 @@ class StubbingJobExecutor(JobExecutor):
     ) -> Json:
         dispatch = assignment.dispatch
         name = assignment.dispatch.task_name
-        await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None))
+        await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None, {}))
         readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
         store = ValueStore(self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable])
         decode = Decoder(store, trusts_all=True).decode_definition

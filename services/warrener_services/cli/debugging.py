@@ -151,6 +151,8 @@ def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView)
 def _format_script(argv: list[str]) -> str:
     """Return a script without a `#!` line, which the user's shell runs itself, because an image may have no bash."""
     options = "set -eu; (set -o pipefail) 2>/dev/null && set -o pipefail\n" if tuple(argv[:-1]) == STRICT_BASH else ""
+    if "'**'" in argv[-1]:  # Only a job gets the files of such a pattern as a list.
+        options += "shopt -s globstar 2>/dev/null || true\n"
     return f"{options}{format_command(argv)}\n"
 
 

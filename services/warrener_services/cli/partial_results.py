@@ -16,7 +16,8 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import MissingContentError
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns
+from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest
+from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import RunFiles
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout

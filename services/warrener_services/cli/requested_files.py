@@ -16,7 +16,8 @@ from jinja2 import nodes
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import normalize_path
-from warrener.files.manifest import is_inner_path, may_overlap
+from warrener.files.manifest import is_inner_path
+from warrener.files.patterns import may_overlap
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import suggest_name
 from warrener.model.task_kinds import TaskKind

@@ -11,6 +11,7 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.files.patterns import skips
 from warrener.files.transfers.base import DirectoryCapableTransfer, Transfer
 from warrener.files.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.files.transfers.http import RestrictedHttpClient
@@ -74,6 +75,8 @@ async def _check_pattern(transfer: Transfer, pattern: str, check: SensorCheck) -
         files = [file for file in (await transfer.build_manifest(pattern)).files if file.path != check.done_marker]
     except NoMatchError:
         files = []
+    relative = check.location.removeprefix("file:").removeprefix(f"{check.directory}/")
+    files = [file for file in files if not skips(relative, get_base_dir(relative) + file.path, check.results_dir)]
     if not files:
         return SensorResult(state="absent")
     output: dict[str, Json] = {

@@ -19,7 +19,8 @@ from pydantic import BaseModel, ValidationError
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.base import MissingContentError
-from warrener.files.manifest import Entry, iter_parents, overlay
+from warrener.files.manifest import Entry, overlay
+from warrener.files.patterns import iter_parents
 from warrener.files.run_directory import STAGING_DIR
 from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import TransferOwner, TransferSourceFile

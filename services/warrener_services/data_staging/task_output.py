@@ -8,7 +8,8 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from warrener.files.manifest import Entry, is_selected
+from warrener.files.manifest import Entry
+from warrener.files.patterns import is_selected
 from warrener.formats.json_utils import Json
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.worker.executor import AssignedAttempt

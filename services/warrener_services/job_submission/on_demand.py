@@ -19,7 +19,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system.process_settings import wrap_with_process_settings
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import PathPatterns
+from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import SiteFiles
 from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread

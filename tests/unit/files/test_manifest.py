@@ -13,7 +13,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, iter_parents, overlay
+from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, overlay
+from warrener.files.patterns import iter_parents
 
 PATHS = st.lists(st.sampled_from(["a", "b", "a.txt", ".c"]), min_size=1, max_size=3).map("/".join)
 PATTERNS = st.lists(st.sampled_from(["a", "b", "*", "a*", "*.txt", ".c"]), min_size=1, max_size=3).map("/".join)

@@ -15,7 +15,7 @@ from warrener.client.in_place.tree import FileState, ProjectTree, WriteRequest
 from warrener.client.remote.protocol import FILES_SERVICE
 from warrener.client.transfer_progress import ProgressMessages, TransferProgress
 from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError
-from warrener.files.manifest import iter_parents
+from warrener.files.patterns import iter_parents
 from warrener.files.workspace import format_names
 from warrener.formats.control_characters import strip_control_characters
 from warrener.messages.base import split_into_batches

@@ -18,7 +18,8 @@ from warrener.client.in_place.comparison import ABSENT, NOT_A_FILE
 from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.files.delivery import create_private_subdirectory, new_backup_name
 from warrener.files.digests import get_stamp, read_chunks
-from warrener.files.manifest import is_inner_path, iter_parents
+from warrener.files.manifest import is_inner_path
+from warrener.files.patterns import iter_parents
 from warrener.fs.locks import lock_if_supported, try_lock
 from warrener.fs.permissions import restrict_mode
 from warrener.fs.safe_io import open_directory, open_regular_fd, write_atomically

@@ -21,11 +21,13 @@ import stat
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from functools import partial
 from typing import Final, Literal
 from unicodedata import category
 from urllib.parse import quote, unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.files.patterns import descend
 from warrener.files.transfers.base import PARTIAL_NAME_PATTERN, DirectoryManifestEntry, is_object_url
 from warrener.formats.validation_messages import has_scheme
 
@@ -37,7 +39,8 @@ MAX_DEPTH: Final = 64
 """The maximum nesting depth of directories."""
 PLACEHOLDER_NAME: Final = "_"
 """Only files can be resolved, so a directory is resolved as the parent of a file with this arbitrary name."""
-_MATCH_ALL: Final = ("",)
+_ALL_FILES: Final = "\0"
+"""Follows a directory in a pattern, and matches everything below it, also hidden files."""
 _FORBIDDEN_CATEGORIES: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 """Unicode categories that are rejected in names: control characters, surrogates, and line and paragraph separators."""
 _MAX_DISPLAY_CHARS: Final = 100
@@ -49,7 +52,6 @@ _ENTRY_KINDS: Final[dict[int, EntryKind]] = {
     stat.S_IFDIR: "directory",
     stat.S_IFLNK: "link",
 }
-_GlobSegment = tuple[str, ...]
 
 
 class NoMatchError(TaskFailedError):
@@ -97,9 +99,10 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
     """
     files: list[DirectoryManifestEntry] = []
     entry_count = path_chars = 0
-    pending = [("", _parse_glob(location))]
+    matches = partial(_matches_glob, is_quoted=has_scheme(location) and not is_object_url(location))
+    pending = [("", {_parse_glob(location)})]
     while pending:
-        directory, pattern = pending.pop()
+        directory, patterns = pending.pop()
         if directory.count("/") > MAX_DEPTH:
             raise _build_rejection(location, f"has directories nested more than {MAX_DEPTH} levels deep")
         for entry in await list_dir(directory, MAX_ENTRIES + 1 - entry_count):
@@ -109,30 +112,33 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
                 raise _build_rejection(
                     location, f"has more than {MAX_ENTRIES:,} entries, or very long paths; put the files into archives"
                 )
-            if not _matches_glob(entry.name, pattern[0]) or (len(pattern) > 1 and entry.kind == "file"):
+            rests = descend(patterns, entry.name, matches)
+            rests |= {"", _ALL_FILES} if _ALL_FILES in patterns and "" in rests else set()
+            if not ("" in rests if entry.kind == "file" else rests):
                 continue
             _validate_entry(entry, directory, location)
             if entry.kind == "file":
                 files.append(DirectoryManifestEntry(directory + entry.name, entry.size_bytes, entry.mtime_s))
-            elif len(pattern) > 1 or pattern[0] == _MATCH_ALL:
-                pending.append((f"{directory}{entry.name}/", pattern[1:] or pattern))
+            elif any(rests):
+                pending.append((f"{directory}{entry.name}/", rests - {""}))
     if not files and "*" in location:
         raise NoMatchError(location)
     return tuple(sorted(files, key=lambda file: file.path))
 
 
-def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
-    """Return the pattern for each path component below the base directory, split at the `*` characters."""
+def _parse_glob(location: str) -> str:
+    """Return the pattern for the paths below the base directory."""
     *directories, last = location[len(get_base_dir(location)) :].split("/")
-    read = unquote if has_scheme(location) and not is_object_url(location) else str
-    return tuple(tuple(read(part) for part in name.split("*")) for name in (*filter(None, directories), last))
+    return "/".join((*filter(None, directories), last or _ALL_FILES))
 
 
-def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
-    if pattern == _MATCH_ALL:
+def _matches_glob(pattern: str, name: str, *, is_quoted: bool) -> bool:
+    """Return whether a name matches one path component. In a URL, `%2A` is no wildcard."""
+    if pattern == _ALL_FILES:
         return not PARTIAL_NAME_PATTERN.fullmatch(name)  # Skip the partial files of transfers that are in progress.
-    is_hidden = name.startswith(".") and not pattern[0]
-    return not is_hidden and fnmatchcase(name, "*".join(map(glob.escape, pattern)))
+    parts = [unquote(part) if is_quoted else part for part in pattern.split("*")]
+    is_hidden = name.startswith(".") and not parts[0]
+    return not is_hidden and fnmatchcase(name, "*".join(map(glob.escape, parts)))
 
 
 def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> None:

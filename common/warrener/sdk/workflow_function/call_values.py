@@ -79,7 +79,11 @@ class OutputIndex(Generic[T]):
         """Return the writers of the files `X.*`, for each path `X` that matches one of some paths or patterns."""
         found: list[T] = []
         for pattern in map(to_relative, patterns if self._beside else ()):
-            stems = [stem for stem in self._beside if fnmatchcase(stem, pattern)] if "*" in pattern else [pattern]
+            stems = (
+                [stem for stem in self._beside if fnmatchcase(stem, pattern.replace("**/", "*"))]
+                if "*" in pattern
+                else [pattern]
+            )
             found += (call for stem in stems for call in self._beside.get(stem, ()))
         return found
 
@@ -92,9 +96,8 @@ class OutputIndex(Generic[T]):
         for pattern in map(to_relative, patterns if self._writers else ()):
             found += self._below.get(pattern, ())
             for names in (self._writers, self._below) if "*" in pattern else ():
-                found += (
-                    call for name, calls in names.items() if name and fnmatchcase(name, pattern) for call in calls
-                )
+                matches = (name for name in names if name and fnmatchcase(name, pattern.replace("**/", "*")))
+                found += (call for name in matches for call in names[name])
         return [*dict.fromkeys(found)]
 
 

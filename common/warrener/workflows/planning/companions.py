@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from warrener.files.manifest import iter_stems, may_overlap
+from warrener.files.manifest import iter_stems
+from warrener.files.patterns import may_overlap
 from warrener.formats.json_utils import Json
 from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, to_stars

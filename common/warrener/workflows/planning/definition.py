@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from warrener.core.caches import TextCache, cache_by_text
 from warrener.core.errors import InvalidWorkflowError
+from warrener.files.patterns import DEFAULT_RESULTS_DIR
 from warrener.formats.json_utils import Json, dump_json, dump_json_unicode
 from warrener.formats.validation_messages import (
     JsonPath,
@@ -683,6 +684,8 @@ def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
         source["needs_directory"] = not {*map(get_glob_path, texts)}.isdisjoint(source.pop("source_paths", ()))
         produced = [position for position, text in enumerate(texts) if text in files.produced_listings]
         source |= {"pattern": texts[0]} if for_each.glob else {"files": texts, "produced": produced}
+        if for_each.glob and "**" in for_each.glob:
+            source["results_dir"] = task.spec.get("results_dir", DEFAULT_RESULTS_DIR)
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
         stored["source"] = ItemSourceSpec(**source, in_run=in_run).to_payload()
     stored |= _build_item_fields(n, graph)

@@ -26,6 +26,7 @@ from itertools import accumulate, filterfalse, pairwise
 from typing import Final, NamedTuple
 
 from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.files.patterns import skips
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import JsonPath, ValidationProblem
 from warrener.model.task_kinds import TaskKind
@@ -582,6 +583,8 @@ class _EdgeBuilder:
             for path in self._list_destinations(match):
                 for pattern in index.iter_candidates(path):
                     for read in sources[pattern] if _includes_result(pattern, path) else ():
+                        if skips(to_stars(pattern), to_stars(path), self._tasks[read.n].spec.get("results_dir", "")):
+                            continue
                         if read.path.location not in reported and (read.n == writer or order.is_before(read.n, writer)):
                             reported.add(read.path.location)
                             message = (

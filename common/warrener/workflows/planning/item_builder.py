@@ -30,7 +30,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import nodes
 
-from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table, iter_parents
+from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table
+from warrener.files.patterns import iter_parents
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.model.task_states import TaskState

@@ -12,7 +12,7 @@ from typing import Final
 from jinja2 import nodes
 
 from warrener.core.shell_and_paths import normalize_path
-from warrener.files.manifest import is_selected, iter_parents, may_overlap
+from warrener.files.patterns import is_selected, iter_parents, may_overlap
 from warrener.formats.json_utils import Json
 from warrener.workflows.planning.path_patterns import PathIndex
 from warrener.workflows.spec.control_flow import RESERVED_NAMES

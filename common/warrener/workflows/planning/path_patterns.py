@@ -7,6 +7,7 @@ never matches `data/{{ s }}.trimmed.fastq`. Any other unknown is a wildcard.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +18,7 @@ from typing import Final, NamedTuple
 from jinja2 import nodes
 
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.files.manifest import matches_glob
+from warrener.files.patterns import ANY_DEPTH, is_recursive, matches_glob
 from warrener.formats.json_utils import Json
 from warrener.workflows.spec.control_flow import ItemVariable
 from warrener.workflows.spec.globs import to_star_pattern
@@ -136,9 +137,11 @@ class PathParser:
             for pattern in self.parse(
                 to_star_pattern(variable.glob), None
             ):  # The item is a path that the glob matches.
+                parts = [*pattern]
+                if is_deep := is_recursive(to_stars(pattern)):  # One unknown stands for all of its directories.
+                    parts = [*takewhile(lambda part: part != "*", pattern), "*", *_split_names(pattern)[-1]]
                 return tuple(
-                    Unknown(f"*{n}", variable.source, has_slashes=False) if part == "*" else part
-                    for n, part in enumerate(pattern)
+                    Unknown(f"*{n}", variable.source, is_deep) if part == "*" else part for n, part in enumerate(parts)
                 )
         return (Unknown(expression, variable.source, has_slashes),)
 
@@ -148,14 +151,18 @@ def _normalize(parts: Sequence[_Part]) -> PathPattern:
         return normalize_path("".join(map(str, parts)))
     if is_url(to_stars(tuple(parts))):
         return tuple(parts)
+    joined = tuple(part for name in _split_names(parts) if name not in ([], ["."]) for part in ("/", *name))
+    return joined if parts[0] == "/" else joined[1:]
+
+
+def _split_names(parts: Sequence[_Part]) -> list[list[_Part]]:
     names: list[list[_Part]] = [[]]
     for part in parts:
         if part == "/":
             names.append([])
         else:
             names[-1].append(part)
-    joined = tuple(part for name in names if name not in ([], ["."]) for part in ("/", *name))
-    return joined if parts[0] == "/" else joined[1:]
+    return names
 
 
 def join_patterns(directory: PathPattern, path: PathPattern) -> PathPattern:
@@ -165,7 +172,10 @@ def join_patterns(directory: PathPattern, path: PathPattern) -> PathPattern:
 
 def to_stars(pattern: PathPattern) -> str:
     """Return a pattern as text, with `*` for each part that is not known."""
-    return "".join(part if isinstance(part, str) and len(part) == 1 else "*" for part in pattern)
+    if isinstance(pattern, str):
+        return pattern
+    marked = "".join(part if isinstance(part, str) and len(part) == 1 else "\0" for part in pattern)
+    return re.sub(r"\*?\0[*\0]*", "*", marked)  # Neighbouring wildcards must not become `**`.
 
 
 def has_unknowns(pattern: PathPattern) -> bool:
@@ -193,6 +203,8 @@ def compare_paths(read: PathPattern, written: PathPattern) -> Overlap:
     if read == written:
         return Overlap.SAME
     check_cpu_limit()
+    if any("*" in pattern and is_recursive(to_stars(pattern)) for pattern in (read, written)):
+        return _compare_recursive(read, written)
     if isinstance(read, str) and isinstance(written, str) and "*" not in written:  # The common case is much faster.
         patterns = read.split("/")
         names = written.split("/")
@@ -202,6 +214,27 @@ def compare_paths(read: PathPattern, written: PathPattern) -> Overlap:
             return Overlap.CONTAINS
         return Overlap.INSIDE if read.startswith(f"{written}/") else Overlap.POSSIBLE
     return _compare_patterns(read, written)
+
+
+def _compare_recursive(read: PathPattern, written: PathPattern) -> Overlap:
+    if not is_recursive(to_stars(read)):
+        return min(max(compare_paths(read, one) for one in _iter_depths(written, read)), Overlap.SAME_SHAPE)
+    if tuple(read[: len(written) + 1]) == (*written, "/"):
+        return Overlap.INSIDE
+    # Whatever the writer has, the pattern also matches files at other depths.
+    return min(max(compare_paths(one, written) for one in _iter_depths(read, written)), Overlap.CONTAINS)
+
+
+def _iter_depths(pattern: PathPattern, other: PathPattern) -> Iterator[PathPattern]:
+    """Yield a pattern with each number of `*` in the place of its first `**` that matters beside another pattern."""
+    names = _split_names(pattern)
+    position = names.index([*ANY_DEPTH])
+    rest = names[position + 1 :] or [["*"]]
+    if rest.count([*ANY_DEPTH]) > 1:  # Trying all depths for each would take too long, so this errs towards an overlap.
+        rest = rest[-1:]
+    for depth in range(other.count("/") + 2):
+        expanded: list[Sequence[_Part]] = [*names[:position], *("*" * depth), *rest]
+        yield _normalize([part for name in expanded for part in ("/", *name)][1:])
 
 
 def _compare_patterns(read: PathPattern, written: PathPattern) -> Overlap:

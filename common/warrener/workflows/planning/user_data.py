@@ -31,7 +31,8 @@ from urllib.parse import unquote
 from jinja2 import nodes
 
 from warrener.core.shell_and_paths import normalize_path
-from warrener.files.manifest import LAUNCH_FILES_DIR, is_selected, iter_parents, matches_glob
+from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.files.patterns import is_selected, iter_parents, matches_glob
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
 from warrener.model.task_kinds import TaskKind

@@ -198,14 +198,12 @@ class FileSensorSpec(_SensorSpec):
     """Waits for a file or directory, until its size is unchanged for `stable` or its `done` marker exists."""
 
     file: ShortText
-    """The file or directory to wait for, or a pattern with `*` that at least one file must match."""
+    """The file or directory to wait for, or a pattern with `*` or `**` that at least one file must match."""
     done: ShortText | None = None
     """A marker file that signals that it is complete."""
 
     @model_validator(mode="after")
     def _validate_location(self) -> Self:
-        if "**" in self.file and TEMPLATE_OPEN not in self.file:
-            raise ValueError("** is not supported; write one * for each level of directories, as in data/*/*.csv")
         if has_scheme(self.file) and TEMPLATE_OPEN not in self.file:
             load_transfer_class(self.file).validate_url(self.file)
         return self

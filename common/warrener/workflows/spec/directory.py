@@ -35,8 +35,9 @@ DirectoryPath = Annotated[str, Field(max_length=4096), AfterValidator(_validate_
 
 
 def to_wildcards(text: str) -> str:
-    """Replace each template in a text with `*`."""
-    return _TEMPLATE_PATTERN.sub("*", text)
+    """Replace each template in a text with `*`. Neighbouring ones do not become `**`."""
+    marked = _TEMPLATE_PATTERN.sub("\0", text)
+    return text if marked == text else re.sub(r"\*?\0[*\0]*", "*", marked)
 
 
 def get_glob_path(glob: str) -> str:

@@ -1,8 +1,8 @@
 """The globs that `for_each` accepts, such as `data/*.fastq` and `data/{sample}.fastq`.
 
-`*` matches any text within one name, and `{sample}` matches at least one character and binds it to a variable. As in a
-shell, neither matches a leading dot. If a name can be split in several ways, the earlier wildcard takes as much as it
-can. Matching never backtracks, so no pattern or file name can make it slow.
+`*` matches any text within one name, and `{sample}` matches at least one character and binds it to a variable. `**`
+matches any directories. As in a shell, none matches a leading dot. If a name can be split in several ways, the earlier
+wildcard takes as much as it can. Matching a name never backtracks, so no pattern or file name can make it slow.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import lru_cache
 from operator import itemgetter
 
 from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.files.patterns import ANY_DEPTH
 from warrener.files.transfers.base import validate_object_url
 from warrener.formats.json_utils import Json
 from warrener.workflows.templates.compiler import compile_expression
@@ -22,6 +23,8 @@ _WILDCARD_PATTERN = re.compile(r"(\*|\{[A-Za-z_][A-Za-z0-9_]{0,63}\})")
 _TEMPLATE_PATTERN = re.compile(r"(\{\{(?:(?!\}\}|\{\{).)*\}\})", re.DOTALL)
 MAX_GLOB_LENGTH = 4_096
 _PIECES_OF_ONE_WILDCARD = 3
+_MAX_ANY_DEPTHS = 3
+_ANY_DEPTH_PIECES = ["", "*", "", "*", ""]
 
 
 def is_glob(text: str) -> bool:
@@ -64,8 +67,8 @@ def get_glob_error(glob: str) -> str | None:
     text = _TEMPLATE_PATTERN.sub("_", glob)
     if len(glob) > MAX_GLOB_LENGTH or not text.isprintable():
         return f"a glob must be one line of at most {MAX_GLOB_LENGTH:,} printable characters"
-    if "**" in text:
-        return "** is not supported; write one * for each level of directories, as in data/*/*.fastq"
+    if text.count(ANY_DEPTH) > _MAX_ANY_DEPTHS:
+        return f"a glob can have at most {_MAX_ANY_DEPTHS} {ANY_DEPTH}"
     if {"{", "}"} & {*_WILDCARD_PATTERN.sub("", text)}:
         return "braces in a glob must enclose the name of a variable, as in data/{sample}.fastq"
     for component in text.split("/"):
@@ -111,15 +114,23 @@ def match_glob(glob: str, paths: Iterable[str], max_items: int | None = None) ->
 
 def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[str, str] | None:
     """Return the value of each variable if a path matches a pattern. `wildcards` names each `*` in that."""
-    components = _split_pattern(pattern, tuple(wildcards))
-    names = path.split("/")
-    if len(components) != len(names):
-        return None
-    values: dict[str, str] = {}
-    for pieces, name in zip(components, names, strict=True):
+    values = _match_names(_split_pattern(pattern, tuple(wildcards)), path.split("/"), {})
+    return None if values is None else {wildcard[1:-1]: values[wildcard] for wildcard in wildcards if wildcard != "*"}
+
+
+def _match_names(
+    components: Sequence[list[str]], names: Sequence[str], values: dict[str, str]
+) -> dict[str, str] | None:
+    """Return `values` with the text of each further variable if some names match, and otherwise None."""
+    for depth, (pieces, name) in enumerate(zip(components, names, strict=False)):
+        if pieces == _ANY_DEPTH_PIECES:
+            rest = components[depth + 1 :] or [["", "*", ""]]
+            last = next((n for n in range(depth, len(names)) if names[n].startswith(".")), len(names) - 1)
+            tries = (_match_names(rest, names[start:], {**values}) for start in range(last, depth - 1, -1))
+            return next((found for found in tries if found is not None), None)
         if not (name == pieces[0] if len(pieces) == 1 else _match_name(pieces, name, values)):
             return None
-    return {wildcard[1:-1]: values[wildcard] for wildcard in wildcards if wildcard != "*"}
+    return values if len(components) == len(names) else None
 
 
 @lru_cache(maxsize=64)

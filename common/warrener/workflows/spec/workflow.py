@@ -18,6 +18,7 @@ from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE
+from warrener.files.patterns import DEFAULT_RESULTS_DIR
 from warrener.formats.field_types import MAX_TOUCH_PATTERNS
 from warrener.formats.json_utils import Json
 from warrener.formats.names import NAME_REGEX, NAME_RULE
@@ -477,6 +478,8 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
 
     def apply_to_sensors(task: TaskSpec) -> TaskSpec:
         awaits = [condition | fields if "file" in condition else condition for condition in task.data["awaits"]]
+        for condition in (one for one in awaits if "**" in one.get("file", "")):
+            condition["results_dir"] = job_fields.get("results_dir", DEFAULT_RESULTS_DIR)
         return replace(task, data={**task.data, "awaits": awaits})
 
     return tuple(apply_to_sensors(task) if "awaits" in task.data else task for task in tasks)
@@ -484,7 +487,7 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
 
 def _list_output_variants(tasks: Sequence[TaskSpec], published: Sequence[str]) -> list[dict[str, Json]]:
     """Return the `OutputVariantSpec` of each output that may be published, and whose path differs between runs."""
-    patterns = [normalize_path(to_wildcards(text)).split("/") for text in published]
+    patterns = [normalize_path(to_wildcards(text).partition("**")[0] or "*").split("/") for text in published]
     variants: list[dict[str, Json]] = []
     for text in dict.fromkeys(path.text for task in tasks for path in list_declared_paths(task, "outputs")):
         if TEMPLATE_OPEN not in text:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
 from jinja2 import nodes
 
 from warrener.core.caches import cache_by_text
+from warrener.core.shell_and_paths import normalize_path
+from warrener.files.patterns import is_recursive
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import describe_value, format_name
 from warrener.sdk.workflow_function.task_fields import OPTION_STRING_PATTERN
@@ -172,8 +174,18 @@ def _get_interpreter(script: str) -> str:
 
 def _quote_value(value: Json, budget: TemplateOutputBudget, *, is_argument: bool) -> str:
     if isinstance(value, FilePattern) and is_argument and value.is_input:
-        return "*".join(_quote(part) if part else "" for part in value.parts)
+        return _quote_pattern(normalize_path(value.text).split("*") if is_recursive(value.text) else value.parts)
     return _quote(to_text(value, budget))
+
+
+def replace_pattern(script: str, pattern: str, paths: Iterable[str]) -> str:
+    """Return a rendered script with some paths wherever a template has put an input pattern."""
+    word = re.escape(_quote_pattern(pattern.split("*")))
+    return re.sub(rf"(?<![^\s(]){word}(?![^\s;|&<>)`])", lambda _: " ".join(map(_quote, paths)), script)
+
+
+def _quote_pattern(parts: Iterable[str]) -> str:
+    return "*".join(_quote(part) if part else "" for part in parts)
 
 
 def _quote(text: str) -> str:

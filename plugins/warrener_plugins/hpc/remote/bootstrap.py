@@ -55,6 +55,7 @@ _SHIPPED_MODULES = {
         "workflows/__init__.py",
         "workflows/command_words.py",
         "workflows/job_inputs.py",
+        "workflows/listed_files.py",
         "workflows/script_names.py",
         "workflows/script_uses.py",
     ),

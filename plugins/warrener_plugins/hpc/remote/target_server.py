@@ -24,6 +24,7 @@ from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache, lock
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
+from warrener.files.patterns import match_source_paths
 from warrener.files.workspace import Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_format import mark_site_format
@@ -39,7 +40,7 @@ from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.packages import list_packages
 from warrener.targets.programs import hash_programs
-from warrener.workflows.job_inputs import SourceReader, match_source_paths
+from warrener.workflows.job_inputs import SourceReader
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import NODE_MODULES
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import describe_value
-from warrener.model.package_changes import PACKAGES_PART
+from warrener.model.package_changes import PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE, VARIABLES_ARGUMENT, drop_encryption
 from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
@@ -74,11 +74,14 @@ _PART_BY_FIELD = {
     "input_mode": "working directory",
 }
 """The part that each field of a spec belongs to. All other fields belong to the command."""
+OLD_RESULT_REASON = "its result is from an older version of Warrener"
 _FILE_PREFIX = "file:"
 _PACKAGES_PREFIX = _FILE_PREFIX + PACKAGES_PART
 _UPSTREAM_PREFIX = "needs:"
 _CODE_PREFIX = "code:"
 """These parts only break the part `code` down into files and definitions, and do not count themselves."""
+_TRACE_FORMAT = 2
+"""Increase this if the same job now gets other inputs, so that its stored trace is not trusted."""
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
 _dump_sorted = json.JSONEncoder(sort_keys=True).encode
@@ -259,7 +262,7 @@ def compute_trace_id(
     definition = [unresolved_spec.get(name) for name in ("task", "template", "target_settings", "reads_resources")]
     context = build_context(unresolved_spec, results) | {"defer_token": ""}
     context.pop(INPUT_SIZE_KEY, None)  # It is not known yet when a job looks for its result.
-    origin = [_get_version(), run.project, run.owner, run.workflow, _get_logical_time(run, options)]
+    origin = [_get_version(), _TRACE_FORMAT, run.project, run.owner, run.workflow, _get_logical_time(run, options)]
     text = dump_json([definition, options, context, origin, upstream, layers_digest])
     return hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -360,6 +363,10 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
         (name for name in before.keys() | after.keys() if before.get(name) != after.get(name)),
         key=lambda name: (not name.startswith(_FILE_PREFIX), name),
     )
+    if _FILE_PREFIX + REVISION_PART in changed:
+        changed.remove(_FILE_PREFIX + REVISION_PART)
+        if not any(name in before and name in after for name in changed):  # No edit explains the new part.
+            return OLD_RESULT_REASON
     details = _select_code_changes(changed, before, after)
     changed = [name for name in changed if not name.startswith((_CODE_PREFIX, VALUE_PREFIX))]
     changed = [one for name in changed for one in (details if name == "code" and details else [name])]

@@ -27,6 +27,7 @@ from warrener.model.task_states import NO_RESULT_REASON
 from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.sdk.encoding import is_pickled_output, parse_output
 from warrener_services.control_plane.cache.cache_keys import (
+    OLD_RESULT_REASON,
     PickleScope,
     WorkKey,
     describe_key_change,
@@ -39,8 +40,6 @@ from warrener_services.control_plane.db.rows.runs import RunRow
 FORCED_REASON = "it is forced to run"
 CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
 _CHANGED_INPUTS_REASON = "its inputs changed"
-_OLD_RESULT_REASON = "its result is from an older version of Warrener"
-"""For the results from database format 1 (version 0.2), which have no `owner`."""
 
 
 class Work(NamedTuple):
@@ -190,5 +189,5 @@ def explain_miss(key: WorkKey, inputs: ExaminedInputs | None, previous: ResultCa
     if change := describe_key_change(before, after):
         return change
     if previous.work_key != key.digest:
-        return _OLD_RESULT_REASON if previous.owner is None else "the cache scope changed"
+        return OLD_RESULT_REASON if previous.owner is None else "the cache scope changed"  # Format 1 has no owner.
     return (inputs and inputs.change) or _CHANGED_INPUTS_REASON

@@ -194,6 +194,7 @@ class SensorCondition(BaseWaitCondition):
     done: str = ""
     directory: str | None = None
     directory_inode: int | None = None
+    results_dir: str = ""
     every: timedelta
     stable: timedelta
     site: str | None = None

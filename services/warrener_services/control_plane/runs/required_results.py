@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from warrener.files.manifest import is_selected, may_overlap
+from warrener.files.patterns import is_selected, may_overlap
 from warrener.formats.json_utils import Json, dump_json
 from warrener.model.task_states import TaskState
 from warrener.workflows.planning.item_paths import UNKNOWN

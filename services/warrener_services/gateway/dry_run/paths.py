@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pydantic import ValidationError
 
 from warrener.core.shell_and_paths import normalize_path
-from warrener.files.manifest import matches_glob
+from warrener.files import patterns
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import has_scheme
 from warrener.model.task_kinds import TaskKind
@@ -19,15 +19,7 @@ from warrener_services.gateway.dry_run.predictions import ANY_FILE
 
 def may_overlap(first: str, second: str) -> bool:
     """Return whether two paths or patterns may refer to the same file, or one may be inside the other."""
-
-    def may_match(one: str, other: str) -> bool:
-        if "*" not in one or "*" not in other:
-            return matches_glob(one, other) or matches_glob(other, one)
-        starts = sorted((name.partition("*")[0] for name in (one, other)), key=len)
-        ends = sorted((name.rpartition("*")[2] for name in (one, other)), key=len)
-        return starts[1].startswith(starts[0]) and ends[1].endswith(ends[0])
-
-    return ANY_FILE in (first, second) or all(map(may_match, first.split("/"), second.split("/")))
+    return ANY_FILE in (first, second) or patterns.may_overlap(first, second)
 
 
 def list_read_paths(kind: TaskKind, body: Mapping[str, Json]) -> list[str]:

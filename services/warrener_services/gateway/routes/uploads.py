@@ -33,7 +33,8 @@ from warrener.api.uploads import (
 )
 from warrener.api.workflows import ParamFile
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
-from warrener.files.manifest import LAUNCH_FILES_DIR, PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
+from warrener.files.manifest import LAUNCH_FILES_DIR, PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest
+from warrener.files.patterns import is_selected
 from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token

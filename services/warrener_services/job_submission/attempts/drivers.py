@@ -24,7 +24,8 @@ from typing import Any, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, Manifest, PathPatterns, overlay
+from warrener.files.manifest import NO_TASK, Entry, Manifest, overlay
+from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import RunFiles
 from warrener.files.workspace import get_job_dir
 from warrener.formats.json_utils import Json

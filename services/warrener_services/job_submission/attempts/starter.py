@@ -14,6 +14,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -58,6 +59,7 @@ from warrener_services.job_submission.building.job_builder import (
 from warrener_services.job_submission.files.checkpoints import StoredCheckpoints
 from warrener_services.job_submission.files.job_files import JobFiles
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.inputs.pattern_matches import insert_matches
 from warrener_services.job_submission.kinds.base import CommandJobs, JobKind
 from warrener_services.job_submission.kinds.functions import FunctionJobs
 
@@ -263,11 +265,14 @@ class JobStarter:
         if spec.notice:
             assignment.log("stderr", f"warning: {spec.notice}\n")
         await attempt.isolation.verify(dispatch, spec)
-        support = await attempt.kind.list_support(dispatch, spec, report)
+        list_support = partial(attempt.kind.list_support, dispatch, spec, report)
         env = await self._inherited_env.get(dispatch, report)
-        mounts, rest = await self._files.stage(
-            assignment, attempt.spec, env, report, support, is_started=is_started, may_defer=may_defer
+        mounts, rest, matches = await self._files.stage(
+            assignment, attempt.spec, env, report, list_support, is_started=is_started, may_defer=may_defer
         )
+        if matches and spec.function is None:
+            listed = await self._build(attempt, insert_matches(spec, matches), job.env)
+            job = replace(job, argv=listed.argv, before=listed.before, after=listed.after, env=listed.env)
         await self._checkpoints.restore(assignment)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))

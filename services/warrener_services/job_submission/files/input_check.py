@@ -26,7 +26,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.files.manifest import Entry, FileView, PathPatterns, iter_parents, matches_glob
+from warrener.files.manifest import Entry, FileView
+from warrener.files.patterns import PathPatterns, is_searched, iter_parents
 from warrener.files.workspace import Workspace, format_names
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
@@ -239,9 +240,7 @@ class InputChecker:
             yield name, has_inputs or self._outputs.overlaps(name)
 
     def _is_searched_by_pattern(self, name: str) -> bool:
-        parts = [] if name == "." else name.split("/")
-        deeper = (pattern.split("/") for pattern in self._patterns if pattern.count("/") >= len(parts))
-        return any(all(map(matches_glob, pattern, parts)) for pattern in deeper)
+        return any(is_searched(name, pattern) for pattern in self._patterns)
 
     def _is_left_over(self, name: str) -> bool:
         spec = self._job.spec

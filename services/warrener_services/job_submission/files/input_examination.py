@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fnmatch
+import glob
 import hashlib
 import json
 import os
@@ -29,11 +31,11 @@ from warrener.files.manifest import (
     Entry,
     FileView,
     Manifest,
-    PathPatterns,
     describe_file_change,
     drop_volatile,
     overlay,
 )
+from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import RunFiles, build_view
 from warrener.files.uploads import place_files
 from warrener.formats.json_utils import Json
@@ -51,7 +53,7 @@ from warrener.messages.files import (
     hash_layers,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
-from warrener.model.package_changes import PACKAGES_PART
+from warrener.model.package_changes import LISTED_PART, PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.model.trace_ids import TRACEPARENT_VARIABLE
 from warrener.sdk.watching.write_log import Writes
@@ -83,6 +85,7 @@ from warrener_services.job_submission.inputs.input_traces import (
 )
 from warrener_services.job_submission.inputs.notebook_code import identify_notebook
 from warrener_services.job_submission.inputs.package_history import PackageHistory
+from warrener_services.job_submission.inputs.revised_jobs import is_revised
 from warrener_services.job_submission.project.old_outputs import (
     check_named_inputs,
     check_stale_inputs,
@@ -570,6 +573,9 @@ class InputExaminer:
             named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
             added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)
             new = {name: part for name, part in new.items() if name not in added}
+        if query.has_narrow_inputs and recorded.input_digest != _hash(sorted(new.items())):
+            new = await run_in_thread(changes.keep_selection, old, new)
+            old, new = (_drop_wider_inputs(spec, now.selected.inputs, parts) for parts in (old, new))
         # The digests from database format 1 (version 0.2) do not cover the packages.
         without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]
         is_same = recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages)))
@@ -636,10 +642,9 @@ class InputExaminer:
         return selected
 
     def _name_software(self, spec: JobSpec, inputs: JobInputs) -> Software:
-        """Return the inherited variables that a job's commands may expand, and the programs that no task has built."""
+        """Return the inherited variables that a job's code may read, and the programs that no task has built."""
         text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
-        variables = {*_VARIABLE_PATTERN.findall(text)}
-        variables.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
+        variables = _drop_own_variables(spec, _VARIABLE_PATTERN.findall(text)) | _list_script_variables(spec, inputs)
         software = Software(sorted(variables), [], spec.env.get("PATH", ""), is_function=spec.function is not None)
         if self._uses_default_image(spec) or spec.is_in_container:
             return software
@@ -709,8 +714,26 @@ class InputExaminer:
         parts |= await self._files.url_inputs.list_versions(
             spec, batch.files.local, report_wait, batch.dispatch, batch.web_versions
         )
+        has_variables = bool(_list_script_variables(spec, inputs))
+        if is_revised(spec, inputs, has_script_variables=has_variables, is_in_project=selected.project_dir is not None):
+            parts[REVISION_PART] = "0.5"
+        for pattern in inputs.listed if spec.outputs else ():
+            parts[LISTED_PART + pattern] = await self._hash_listed(batch, selected, pattern)
         trace = self._record_trace(selected, found, software)
         return ResolvedInputs(selected, entries, parts, _hash(sorted(parts.items())), trace)
+
+    async def _hash_listed(self, batch: _Batch, selected: SelectedInputs, pattern: str) -> str:
+        """Return a digest of the files that a script lists in place, without those that its workflow writes."""
+        spec = selected.spec
+        path = posixpath.normpath(posixpath.join(glob.escape(spec.directory or "/"), pattern))
+        used = [f"{path}/" if "/" in pattern else path]  # It may go on to read a directory that it has found.
+        entries = await self._files.host.inspect(
+            batch.dispatch.project, AbsoluteInputs((), (), is_fast=True, used=used)
+        )
+        outputs = (*spec.outputs, *spec.log_paths, *spec.workflow_outputs, *spec.upstream_outputs, *spec.produced)
+        own = PathPatterns([*outputs, *selected.inputs.written, spec.results_dir])
+        files = {entry.path.removeprefix(f"{spec.directory}/"): entry for entry in entries if entry.kind == "file"}
+        return _hash(sorted((name, entry.identity) for name, entry in files.items() if name not in own))
 
     def _record_trace(self, selected: SelectedInputs, absolute: Sequence[Entry], software: Mapping[str, str]) -> str:
         """Return the trace of a job's inputs in its stored form, or nothing if the job has none."""
@@ -754,7 +777,8 @@ class InputExaminer:
         if directory not in batch.activated:
             batch.activated[directory] = self._files.activate_project(batch.env, directory)
         env = batch.activated[directory]
-        parts = {f"${name}": env[name] for name in software.variables if name in env}
+        matches = (fnmatch.filter(env, name) if "*" in name else [name] for name in software.variables)
+        parts = {f"${name}": env[name] for names in matches for name in names if name in env}
         path = software.path or env.get("PATH", "")
         programs = await batch.find_programs(self._files.host, software, path, setup, self._files.sandbox)
         for name in programs.keys() & software.programs:
@@ -815,6 +839,26 @@ class InputExaminer:
 def _is_new_job(query: InputQuery) -> bool:
     """Return whether a query is about a job that has yet to run, and not only about changes since an earlier one."""
     return query.time_s is None or (query.is_linked and query.recorded is not None)
+
+
+def _drop_own_variables(spec: JobSpec, names: Iterable[str]) -> set[str]:
+    """Return those of some variables that a job inherits from its command, and that may differ between runs."""
+    inherited = {name for name in names if not name.startswith("WARRENER_")}
+    return inherited.difference(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
+
+
+def _list_script_variables(spec: JobSpec, inputs: JobInputs) -> set[str]:
+    return _drop_own_variables(spec, (word.text for word in inputs.words if word.use == "variable"))
+
+
+def _drop_wider_inputs(spec: JobSpec, inputs: JobInputs, parts: Mapping[str, str]) -> dict[str, str]:
+    """Return the parts of a digest without those that version 0.4 did not have."""
+    text = " ".join(word for command in (spec, spec.before, spec.after) if command for word in command.argv)
+    expanded = {f"${name}" for name in _VARIABLE_PATTERN.findall(text)}
+    named = [f"${name}" for name in _list_script_variables(spec, inputs)]
+    variables = {part for name in named for part in fnmatch.filter(parts, name)} - expanded
+    wider = {REVISION_PART, *variables, *(LISTED_PART + pattern for pattern in inputs.listed)}
+    return {name: value for name, value in parts.items() if name not in wider}
 
 
 def _unwrap(result: T | Exception) -> T:

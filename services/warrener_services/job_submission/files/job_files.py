@@ -25,17 +25,9 @@ from warrener.files.base import WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, has_deliveries, open_delivery
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.disk_space import check_reserve
-from warrener.files.manifest import (
-    EMPTY_DIGEST,
-    NO_TASK,
-    WAL_SUFFIX,
-    Entry,
-    FileView,
-    Manifest,
-    PathPatterns,
-    iter_stems,
-)
+from warrener.files.manifest import EMPTY_DIGEST, NO_TASK, WAL_SUFFIX, Entry, FileView, Manifest, iter_stems
 from warrener.files.output_units import Lineage, Origin, build_notes
+from warrener.files.patterns import PathPatterns, is_recursive
 from warrener.files.run_files import RunFiles
 from warrener.files.undeclared_files import make_room
 from warrener.files.workspace import (
@@ -76,6 +68,7 @@ from warrener_services.job_submission.files.input_examination import (
 from warrener_services.job_submission.files.job_storage import JobStorage
 from warrener_services.job_submission.files.local_host import LocalJobHost
 from warrener_services.job_submission.inputs.absent_files import add_absent_files, digest_absent_files
+from warrener_services.job_submission.inputs.pattern_matches import Matches, find_matches
 from warrener_services.job_submission.project.old_outputs import check_stale_inputs
 from warrener_services.job_submission.project.output_makers import hash_name
 from warrener_services.job_submission.project.output_swap import OutputSwaps, describe_job
@@ -107,10 +100,17 @@ _CONTEXT = TypeAdapter(_Context)
 
 
 class Staged(NamedTuple):
-    """The mounts that a job needs if it runs in a container, and the `Job.stage` that its target still has to call."""
+    """What a job needs to use its inputs.
+
+    Attributes:
+        mounts: The mounts, if it runs in a container.
+        rest: The `Job.stage` that its target still has to call.
+        matches: The files for those input patterns that it cannot expand itself.
+    """
 
     mounts: list[ContainerMount]
-    rest: Callable[[], None] | None = None
+    rest: Callable[[], None] | None
+    matches: Matches
 
 
 class JobFiles(JobStorage):
@@ -135,9 +135,10 @@ class JobFiles(JobStorage):
 
     async def stage(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,
-        support: Sequence[Entry] = (), *, is_started: bool = True, may_defer: bool = False,
+        list_support: Callable[[Matches], Awaitable[Sequence[Entry]]] | None = None, *, is_started: bool = True,
+        may_defer: bool = False,
     ) -> Staged:  # fmt: skip
-        """Give a job its inputs and `support`.
+        """Give a job its inputs, and the further files of `list_support`.
 
         Unless the job `is_started` next, its old outputs are left alone. With `may_defer`, the copying of a few small
         inputs is left to the job's target.
@@ -152,7 +153,13 @@ class JobFiles(JobStorage):
             files = self.open(dispatch, report_wait)
             directory = resolved.selected.project_dir
             swaps_outputs = directory is not None and is_started and spec.outputs and spec.function is None
-            plan = await self._plan(assignment, spec, resolved, files, support, report_wait, is_started=is_started)
+            plan = await self._plan(assignment, spec, resolved, files, report_wait, is_started=is_started)
+            matches: Matches = {}
+            if any(is_recursive(name) or (directory and "*" in name) for name in spec.inputs):
+                inputs = resolved.selected.inputs
+                matches = await run_in_thread(find_matches, spec, inputs, plan.inputs, directory, {**env, **spec.env})
+            if list_support is not None:
+                plan = plan._replace(support=await list_support(matches))
             rest = None
             if may_defer and isinstance(self.host, LocalJobHost) and not swaps_outputs and _is_small(plan, resolved):
                 rest = self.host.defer_fill(dispatch.ref, dispatch.project, plan)
@@ -169,7 +176,7 @@ class JobFiles(JobStorage):
                 mounts += await run_in_thread(
                     self._enter_project, dispatch, confined, directory, resolved.entries, versions
                 )
-            return Staged(mounts, rest)
+            return Staged(mounts, rest, matches)
 
         with translate_os_errors("cannot stage the job's inputs"):
             for _ in range(_MAX_FILL_ROUNDS - 1):
@@ -177,9 +184,9 @@ class JobFiles(JobStorage):
                     return await _wait_for_disk_space(report_wait, fill)
             return await _wait_for_disk_space(report_wait, fill)
 
-    async def _plan(  # noqa: PLR0917 - the job and its files
+    async def _plan(
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: ResolvedInputs, files: RunFiles,
-        support: Sequence[Entry], report_wait: WaitReporter, *, is_started: bool,
+        report_wait: WaitReporter, *, is_started: bool,
     ) -> WorkspacePlan:  # fmt: skip
         dispatch = assignment.dispatch
         warnings = list[str]()
@@ -210,7 +217,6 @@ class JobFiles(JobStorage):
             input_mode="copy" if dispatch.is_confined else spec.input_mode,
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
-            support=support,
             stores_manifests=stores_manifests,
             job=hash_name(json.dumps([dispatch.project, spec.directory, describe_job(dispatch).task, spec.outputs])),
             writable=[]

@@ -20,7 +20,8 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, drop_volatile
+from warrener.files.manifest import NO_TASK, Entry, FileView, drop_volatile
+from warrener.files.patterns import PathPatterns
 from warrener.sdk.watching.write_log import WriteLog, Writes
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -82,6 +83,16 @@ class ChangeFinder:
             old |= {notebook: parts[notebook]} if old.get(notebook) == now[notebook].identity else {}
             new[notebook] = parts[notebook]
         return others | old, others | new
+
+    def keep_selection(self, old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
+        """Return the `new` of `compare` as if the same files had been selected, as far as those are unchanged."""
+        kept = dict(new)
+        for name in old.keys() ^ new.keys():
+            path = Path(self._spec.directory or "/", name)
+            if path.exists() and not self._is_newer(Entry(name, "file", source=str(path))):
+                kept.pop(name, None)
+                kept |= {name: old[name]} if name in old else {}
+        return kept
 
     def find_edited_read(self, entries: Iterable[Entry], reader: SourceReader) -> str:
         """Name a file that a function was seen to read and that has another content now, or return nothing."""

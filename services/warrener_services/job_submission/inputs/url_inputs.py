@@ -29,7 +29,8 @@ from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFail
 from warrener.core.shell_and_paths import get_input_path, is_url, is_web_url
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import Entry, PathPatterns, iter_stems
+from warrener.files.manifest import Entry, iter_stems
+from warrener.files.patterns import PathPatterns, is_match
 from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer, TransferOwner
 from warrener.files.transfers.confined_paths import ConfinedPath
 from warrener.files.transfers.receiver import receive_file, remove_partial_files, restart_if_needed
@@ -168,7 +169,7 @@ class UrlInputFetcher(AsyncCloseable):
                 problem = "matches no file" if "*" in url else "does not exist"
                 raise TaskFailedError(FailureCause.ERROR, f"the job's input {url} {problem}")
             files.update((file.path, file) for file in found)
-            if matches := {file.path for file in found if file.path.count("/") == url.count("/") and url[-1] != "/"}:
+            if matches := {file.path for file in found if is_match(file.path, url) and url[-1] != "/"}:
                 for file in await self._list_if_permitted(f"{url}.*"):
                     if not matches.isdisjoint(iter_stems(file.path)) and get_input_path(file.path) not in outputs:
                         files[file.path] = file

@@ -16,6 +16,7 @@ from warrener.sdk.redaction import SecretRedactor
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.inputs.pattern_matches import Matches
 from warrener_services.job_submission.outcome import UsedFiles
 
 
@@ -26,7 +27,9 @@ class JobKind(Protocol):
         """Return a job's spec with the command that its target runs. This may block."""
         ...
 
-    async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
+    async def list_support(
+        self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter, matches: Matches, /
+    ) -> list[Entry]:
         """Return what a job needs in its `support/` directory."""
         ...
 
@@ -69,7 +72,9 @@ class CommandJobs:
     def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         return spec
 
-    async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
+    async def list_support(
+        self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter, matches: Matches
+    ) -> list[Entry]:
         return []
 
     async def choose_preload(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Preload | None:

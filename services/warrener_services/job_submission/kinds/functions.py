@@ -34,7 +34,8 @@ from warrener.core.system.host import get_host_name
 from warrener.core.utf8_mode import get_utf8_variables
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
-from warrener.files.manifest import Entry, FileView, Manifest, PathPatterns, is_inner_path
+from warrener.files.manifest import Entry, FileView, Manifest, is_inner_path
+from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import RunFiles
 from warrener.files.workspace import format_names, get_job_dir
 from warrener.formats.json_utils import Json, dump_json
@@ -68,6 +69,7 @@ from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.inputs.pattern_matches import Matches
 from warrener_services.job_submission.inputs.url_inputs import replace_url_arguments
 from warrener_services.job_submission.kinds.preloading import list_preloaded_modules
 from warrener_services.job_submission.outcome import (
@@ -224,7 +226,9 @@ class FunctionJobs:
             return self._remote_python
         return find_own_interpreter(spec.python) if self._files.sandbox is None else sys.executable
 
-    async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
+    async def list_support(
+        self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter, _matches: Matches
+    ) -> list[Entry]:
         """Install a function's code, and return what the job needs in its `support/` directory.
 
         Raises:

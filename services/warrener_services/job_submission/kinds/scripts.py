@@ -23,7 +23,8 @@ from typing import Final
 
 from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, normalize_path
 from warrener.files.base import WaitReporter
-from warrener.files.manifest import Entry, PathPatterns
+from warrener.files.manifest import Entry
+from warrener.files.patterns import PathPatterns
 from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
@@ -33,6 +34,7 @@ from warrener.workflows.script_uses import list_import_roots
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.job_files import JobFiles
+from warrener_services.job_submission.inputs.pattern_matches import Matches
 from warrener_services.job_submission.kinds import script_support
 from warrener_services.job_submission.kinds.base import CommandJobs
 
@@ -66,11 +68,13 @@ class ScriptJobs(CommandJobs):
                 argv = (argv[0], env[LAUNCHER_VARIABLE], *argv[1:])
         return spec.model_copy(update={"argv": argv, "env": env})
 
-    async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
+    async def list_support(
+        self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter, matches: Matches
+    ) -> list[Entry]:
         store = self._files.open(dispatch, report_wait).local
 
         def store_files() -> list[Entry]:
-            contents = _build_support_files(spec, dispatch.task_name, dispatch.timeout_s)
+            contents = _build_support_files(spec, dispatch.task_name, dispatch.timeout_s, matches)
             return [Entry(name, "file", 0o444, 0, len(data), store.add_bytes(data)) for name, data in contents.items()]
 
         with translate_os_errors("cannot stage the script's snakemake object"):
@@ -92,13 +96,16 @@ def _count_threads(spec: JobSpec) -> int:
     return math.ceil(spec.resources.cpus or 1)
 
 
-def _build_support_files(spec: JobSpec, task_name: str, timeout_s: float | None) -> dict[str, bytes]:
+def _build_support_files(spec: JobSpec, task_name: str, timeout_s: float | None, matches: Matches) -> dict[str, bytes]:
     logs = spec.log_paths
     splits = {path: _get_split_dir(path) for path in spec.optional if "*" in path}
     outputs = [splits.get(path, path) for path in spec.outputs if path not in logs]
+    inputs = _group_files([*map(get_input_path, spec.inputs)], spec.file_groups.get("inputs"))
+    for group in inputs:
+        group["paths"] = [path for pattern in group["paths"] for path in matches.get(pattern, [pattern])]
     values = {
         "script": spec.script,
-        "input": _group_files([*map(get_input_path, spec.inputs)], spec.file_groups.get("inputs")),
+        "input": inputs,
         "output": _group_files(outputs, spec.file_groups.get("outputs")),
         "log": _group_files(logs, [(name, None) for name in spec.log] if isinstance(spec.log, dict) else None),
         **restore_types({"params": spec.params, "config": spec.config}, spec.value_types),

@@ -16,12 +16,14 @@ from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.delivery import read_record
-from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, is_inner_path, is_selected, iter_parents
+from warrener.files.manifest import NO_TASK, Entry, FileView, is_inner_path
 from warrener.files.output_units import Lineage
+from warrener.files.patterns import PathPatterns, is_selected, iter_parents, match_source_paths
 from warrener.files.workspace import format_names, iter_project_files
 from warrener.model.ids import get_creation_time, is_run_id
-from warrener.workflows.job_inputs import JobInputs, match_source_paths
+from warrener.workflows.job_inputs import JobInputs
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.inputs.pattern_matches import list_inserted_patterns
 from warrener_services.job_submission.project.output_makers import USER, Maker, OutputMakers, get_version
 
 SHARING_ADVICE = "give each its own outputs, or add `old_outputs: keep` to both"
@@ -127,7 +129,12 @@ def check_stale_inputs(
     ignored = (name for name in inputs.ignored if os.path.lexists(directory / name))  # A delivery may have removed it.
     found = {*ignored, *_iter_unknown_inputs(directory, spec, inputs.entries, upstream)}
     outputs = PathPatterns(spec.outputs)
-    if not (stale := sorted(name for name in found if name not in outputs and not upcoming.overlaps(name))):
+    stale = sorted(name for name in found if name not in outputs and not upcoming.overlaps(name))
+    if stale and spec.old_outputs_rule != "keep":  # `{{ inputs }}` will name only the files of this run.
+        inserted = list_inserted_patterns(spec, inputs)
+        others = PathPatterns({*spec.inputs}.difference(inserted))
+        stale = [name for name in stale if name in others or name not in PathPatterns(inserted)]
+    if not stale:
         return ""
     problem = f"its inputs also match {format_names(stale)}, which no task of this run has written"
     if spec.old_outputs_rule == "keep":
@@ -175,7 +182,7 @@ def list_outdated_deliveries(directory: Path, upstream: FileView) -> list[str]:
 def _iter_unknown_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry], upstream: FileView) -> Iterator[str]:
     known = {name for entry in inputs for name in (entry.path, *iter_parents(entry.path))}
     for pattern in (name for name in spec.inputs if "*" in name and is_inner_path(name)):
-        yield from (match for match in match_source_paths(directory, pattern) if match not in known)
+        yield from (match for match in match_source_paths(directory, pattern, spec.results_dir) if match not in known)
     # An input such as `parts/` may also contain directories that tasks have replaced, such as one for each sample.
     declared = PathPatterns(spec.inputs)
     replaced = (name for _, manifest in upstream.layers for name in manifest.removed if name in declared)

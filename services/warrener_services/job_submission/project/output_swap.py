@@ -28,7 +28,8 @@ from warrener.files.delivery import STATE_DIR_NAME, create_private_subdirectory,
 from warrener.files.digests import lock
 from warrener.files.directory_store import sync_files
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView, PathPatterns, iter_parents
+from warrener.files.manifest import FileView
+from warrener.files.patterns import PathPatterns, iter_parents
 from warrener.files.workspace import format_names, iter_project_files
 from warrener.fs.ignore_file import create_ignore_file
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically, write_new_file

@@ -19,7 +19,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.files.manifest import Entry, PathPatterns
+from warrener.files.manifest import Entry
+from warrener.files.patterns import PathPatterns
 from warrener.files.workspace import iter_project_files
 from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically

@@ -11,7 +11,8 @@ from pydantic import BaseModel
 from warrener.core.shell_and_paths import is_url
 from warrener.files.delivery import read_record
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView, PathPatterns
+from warrener.files.manifest import FileView
+from warrener.files.patterns import PathPatterns
 from warrener.formats.json_utils import Json
 from warrener.workflows.published_outputs import add_lineage, describe_publication, list_matches, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec

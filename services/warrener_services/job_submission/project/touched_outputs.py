@@ -17,7 +17,8 @@ from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import get_input_path
-from warrener.files.manifest import Entry, Manifest, PathPatterns, is_selected, may_overlap
+from warrener.files.manifest import Entry, Manifest
+from warrener.files.patterns import PathPatterns, is_selected, match_source_paths, may_overlap
 from warrener.files.workspace import compute_tag, format_names, iter_project_files
 from warrener.messages.files import TouchRequest
 from warrener.workflows.job_inputs import SourceReader
@@ -122,10 +123,8 @@ def _may_be_incomplete(pattern: str, matches: Collection[Entry], published: Coll
 
 def _list_matches(root: Path, pattern: str, reader: SourceReader) -> list[Entry]:
     """Return what a pattern selects in a directory. Links are followed, as they are for sources."""
-    matches = sorted(root.glob(pattern.replace("[", "[[]").replace("?", "[?]").replace("**", "*")))
-    names = (str(match.relative_to(root)) for match in matches if match.exists())
-    selected = (name for name in names if is_selected(name, pattern))
-    return [entry for name in selected for entry in reader.list_entries(name, root / name, is_whole=True)]
+    names = match_source_paths(root, pattern)
+    return [entry for name in names for entry in reader.list_entries(name, root / name, is_whole=True)]
 
 
 def _get_latest_change_ns(entries: Collection[Entry]) -> int:

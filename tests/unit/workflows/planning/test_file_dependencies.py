@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from tests.support.complexity import is_superlinear
 from tests.support.sampling import case_count
 from warrener.core.errors import InvalidWorkflowError
-from warrener.files.manifest import has_overlap
+from warrener.files.patterns import has_overlap
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 
@@ -181,7 +181,7 @@ def test_finally_tasks_read_after_the_writer() -> None:
         {"a": job(for_each=[1]), "b": job(for_each=[2]), "c": job(needs=[{"task": t, "each": True} for t in "ab"])},
         "tasks.c.needs: the task would run for the items of both 'a' and 'b'",
     ),
-    ({"a": job(for_each="data/**/*.x")}, "tasks.a.for_each: ** is not supported"),
+    ({"a": job(for_each="**/a/**/b/**/c/**")}, "tasks.a.for_each: a glob can have at most 3 **"),
     ({"a": job(for_each="data/{a,b}/*.x")}, "tasks.a.for_each: braces in a glob must enclose"),
     ({"a": job(for_each="data/{params}.x")}, "tasks.a.for_each: 'params' is reserved"),
     ({"a": job(for_each={"over": GLOB, "as": "t"})}, "tasks.a.for_each.as: the glob already names the item s"),

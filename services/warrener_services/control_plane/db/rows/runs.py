@@ -139,6 +139,8 @@ class RunRow:
     """The variables of the run's command that its tasks use, as a JSON object with a short checksum of each value."""
     lacks_script_files: bool | None = None
     """Whether it is from before version 0.4, so that the recorded inputs of its jobs lack what their scripts name."""
+    has_narrow_inputs: bool | None = None
+    """Whether it is from before version 0.5, which finds more of what the code of a job names."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -117,6 +117,7 @@ def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: 
         done_marker=condition.done,
         directory=condition.directory,
         directory_inode=condition.directory_inode,
+        results_dir=condition.results_dir,
     )
     request = SensorRequest(check, TaskKind.STAGE.value, condition.site, _get_host_circuit(condition.location))
     result, pending = poll_sensor(check_context, wait, request, condition.every, progress)

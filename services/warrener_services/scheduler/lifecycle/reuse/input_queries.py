@@ -15,6 +15,7 @@ from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import DeferredWaitType, TaskRole, TaskTransition
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
+from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempts import render_next_spec
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
@@ -57,20 +58,22 @@ def request_input_digests(
         query.fields["recorded"] = parse_task_files(earlier.files)
         query.fields["time_s"] = earlier.finished_at.timestamp()
         query.fields["is_linked"] = True
-        if earlier.spec.cache is None and _lacks_script_files(tick, earlier):
-            query.fields["lacks_script_files"] = True
+        for producer in _load_producers(tick, earlier) if earlier.spec.cache is None else ():
+            if producer.lacks_script_files:
+                query.fields["lacks_script_files"] = True
+            if producer.has_narrow_inputs:
+                query.fields["has_narrow_inputs"] = True
     if earlier is not None:
         query.fields["chain"] = tick.runs.read(row.run).first_run
     wait_for_answer(tick, query)
 
 
-def _lacks_script_files(tick: Tick, row: TaskRow) -> bool:
-    """Return `RunRow.lacks_script_files` for the run that has executed a task whose result may have been reused."""
+def _load_producers(tick: Tick, row: TaskRow) -> list[RunRow]:
+    """Return the run that has executed a task whose result may have been reused, unless it was deleted."""
     hit = row.wait_state.cache_hit
     if hit is None:
-        return bool(tick.runs.read(row.run).lacks_script_files)
-    producers = tick.tx.runs.load([RunId(hit.producer["run"])])
-    return any(run.lacks_script_files for run in producers.values())
+        return [tick.runs.read(row.run)]
+    return [*tick.tx.runs.load([RunId(hit.producer["run"])]).values()]
 
 
 def check_input_size(tick: Tick, row: TaskRow) -> bool:
