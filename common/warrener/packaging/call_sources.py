@@ -47,33 +47,39 @@ def list_call_sources(modules: Mapping[str, bytes], directory: str) -> list[Entr
 
 def iter_call_texts(modules: Mapping[str, bytes]) -> Iterator[tuple[str, str]]:
     """Yield the texts that calls get, as templates, each after the field of a job that would have it."""
-    files = {name.removesuffix(".py"): LocalModule(Path(name), text, frozenset()) for name, text in modules.items()}
     local = {
-        re.sub(r"/__init__$", "", name).replace("/", "."): one for name, one in files.items() if name not in modules
+        re.sub(r"(/__init__)?\.py$", "", name).replace("/", "."): LocalModule(Path(name), source, frozenset())
+        for name, source in modules.items()
+        if name.endswith(".py")
     }
-    index = VariableIndex(ModuleNames(local, {name: parse_source(one.source) for name, one in local.items()}))
+    trees = {name: parse_source(module.source) for name, module in local.items()}
+    index = VariableIndex(ModuleNames(local, trees))
     scanner = PythonScanner(index, Variables.CERTAIN)
+    nodes = [node for tree in trees.values() for node in list_nodes(tree)]
+    tasks = {"shell", *(node.name for node in nodes if isinstance(node, ast.FunctionDef) and _is_task(node))}
+    for call in (node for node in nodes if isinstance(node, ast.Call)):
+        name = get_function_name(call)
+        takes_arguments = name in tasks and get_called_name(call) != "options"
+        for key, node in (*enumerate(call.args), *((one.arg, one.value) for one in call.keywords)):
+            if key in ("inputs", "outputs"):
+                yield from ((str(key), text) for text in _iter_templates(node, index, scanner))
+            elif takes_arguments:
+                field = "shell" if (name, key) == ("shell", 0) else "args"
+                yield from ((field, text) for text in _iter_templates(node, index, scanner))
 
-    def iter_texts(node: ast.AST) -> Iterator[str]:
-        match index.get_only_value(node) or node:
-            case ast.List(items) | ast.Tuple(items) | ast.Dict(values=items) if node not in seen:
-                seen.add(node)
-                yield from (text for item in items for text in iter_texts(item))
-            case _ if PACKAGE not in (pattern := scanner.list_values(node)[0]):
+
+def _is_task(function: ast.FunctionDef) -> bool:
+    return any(re.search(r"\b(task|workflow)\b", ast.unparse(one)) for one in function.decorator_list)
+
+
+def _iter_templates(node: ast.AST, index: VariableIndex, scanner: PythonScanner) -> Iterator[str]:
+    """Yield the texts in an expression or in its items, with a template for each placeholder and computed part."""
+    nodes = [node]
+    for one in nodes:  # The list grows.
+        match index.get_only_value(one) or one:
+            case ast.List(items) | ast.Tuple(items) | ast.Dict(values=items):
+                nodes += {*items}.difference(nodes)
+            case _ if PACKAGE not in (pattern := scanner.list_values(one)[0]):
                 with suppress(ValueError):
                     parts = iter_fields(PARAMETER.sub("{x}", pattern).replace(UNKNOWN, "{x}"))
                     yield "".join(text + ("" if name is None else "{{ params.unknown }}") for text, name, _ in parts)
-
-    seen = set[ast.AST]()
-    nodes = [node for module in index.names.modules.values() for node in list_nodes(module.tree)]
-    functions = (node for node in nodes if isinstance(node, ast.FunctionDef))
-    tasks = {
-        one.name for one in functions if re.search(r"\b(task|workflow)\b", ast.unparse(ast.Tuple(one.decorator_list)))
-    }
-    for call in (node for node in nodes if isinstance(node, ast.Call)):
-        name = get_function_name(call)
-        takes_arguments = name in ("shell", *tasks) and get_called_name(call) != "options"
-        for key, node in (*enumerate(call.args), *((one.arg, one.value) for one in call.keywords)):
-            field = key if key in ("inputs", "outputs") else "shell" if (name, key) == ("shell", 0) else "args"
-            if takes_arguments or field == key:
-                yield from ((str(field), text) for text in iter_texts(node))
