@@ -69,9 +69,19 @@ def is_declared(name: str, patterns: Iterable[str]) -> bool:
     parts = name.split("/")
     for pattern in patterns:
         expected = pattern.rstrip("/").replace("[", "[[]").replace("?", "[?]").split("/")
-        if len(expected) <= len(parts) and all(map(fnmatchcase, parts, expected)):
+        if _starts_with(parts, expected):
             return True
     return False
+
+
+def _starts_with(parts: Sequence[str], expected: Sequence[str]) -> bool:
+    """Return whether the first names of a path match those of a pattern, in which `**` stands for any directories."""
+    if "**" not in expected:
+        return len(expected) <= len(parts) and all(map(fnmatchcase, parts, expected))
+    depth = expected.index("**")
+    rest = expected[depth + 1 :] or ["*"]
+    is_below = _starts_with(parts, expected[:depth])
+    return is_below and any(_starts_with(parts[start:], rest) for start in range(depth, len(parts)))
 
 
 class FileWatcher:
