@@ -31,7 +31,7 @@ _PYTHON_DOCUMENT_PATTERN = re.compile(
 )
 _BACKGROUND_PATTERN = re.compile(r"(?<![&>|<])&(?![&>\w])|\b(?:coproc|setsid)\b")
 _EXPANSION_PATTERN = re.compile(r"\$\{?([A-Za-z_]\w*)")
-_ASSIGNMENT_PATTERN = re.compile(r"(?m)^(?:export |readonly )?(\w+)=.*|^[ \t]*(?:for (\w+) in\b|local (\w+))")
+_ASSIGNMENT_PATTERN = re.compile(r"(?m)^(?:export |readonly )?(\w+)=[^;\n]*|^[ \t]*(?:for (\w+) in\b|local (\w+))")
 """Matches the assignments that are certain to be executed. An indented one may depend on a condition."""
 _MAX_WORD_LENGTH = 4096
 _R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
