@@ -13,7 +13,7 @@ from typing import NamedTuple
 from warrener.fs.python_imports import parse_source
 
 NOTEBOOK_SUFFIX = ".ipynb"
-_SKIPPED_TAGS = frozenset({"skip-execution", "snakemake-job-properties"})
+_SKIPPED_TAGS = frozenset({"skip-execution", "snakemake-job-properties", "injected-parameters"})
 """The tags of the cells that a job does not execute; see `warrener_notebook.py`."""
 _TIMING_PATTERN = re.compile(r"^([ \t]*)%time[ \t]+", re.MULTILINE)
 _MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w,][\w, ]*=[ \t]*)?[%!](?=[%!./\w]| +[./a-z])(.*)", re.MULTILINE)
@@ -24,12 +24,17 @@ _WORD_PATTERN = re.compile(r"""[^\s"'(),;<>|=]+""")
 class _Cell(NamedTuple):
     source: str
     may_fail: bool
+    has_parameters: bool
 
 
 def hash_notebook_code(content: bytes) -> str:
     """Return a digest of what a job executes of a notebook, or of all its content if it is not a valid one."""
     cells = _list_code_cells(content)
-    return hashlib.sha256(content if cells is None else json.dumps(cells).encode()).hexdigest()
+    if cells is None:
+        return hashlib.sha256(content).hexdigest()
+    # Stored cache keys depend on this form, in which most cells have two entries.
+    entries = [cell if cell.has_parameters else (cell.source, cell.may_fail) for cell in cells]
+    return hashlib.sha256(json.dumps(entries).encode()).hexdigest()
 
 
 def to_python_source(content: bytes) -> bytes:
@@ -46,8 +51,9 @@ def _list_code_cells(content: bytes) -> list[_Cell] | None:
         for cell in json.loads(content)["cells"]:
             tags = cell.get("metadata", {}).get("tags", ())
             source = "".join(cell["source"])
-            if cell["cell_type"] == "code" and source.strip() and _SKIPPED_TAGS.isdisjoint(tags):
-                found.append(_Cell(source, "raises-exception" in tags))
+            has_parameters = "parameters" in tags  # Even an empty cell decides where the values are set.
+            if cell["cell_type"] == "code" and (source.strip() or has_parameters) and _SKIPPED_TAGS.isdisjoint(tags):
+                found.append(_Cell(source, "raises-exception" in tags, has_parameters))
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):  # The job reports this.
         return None
     return found

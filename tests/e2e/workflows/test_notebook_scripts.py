@@ -138,3 +138,40 @@ def test_notebook_runs_on_a_host_without_warrener(tmp_path: Path, sshd: SshServe
     write_project(terminal, FILES, TASK, publish=["out"])
     terminal.check_output("run", "w.yaml", f"--target=ssh://127.0.0.1:{sshd.port}{tmp_path}/there")
     assert (project / "results/out").read_text() == "30\n"
+
+
+def test_params_replace_the_defaults_with_their_types(terminal: Terminal) -> None:
+    notebook = format_notebook(
+        code_cell("n = day = rate = None", "parameters"), "print([n, day, rate], file=open('out', 'w'), flush=True)"
+    )
+    params = {"n": 7, "day": "{{ params.day }}", "rate": "{{ params.rate }}"}
+    files = {"a.ipynb": notebook, "config.yaml": "{day: 2026-03-01, rate: .inf}"}
+    task = {"script": "a.ipynb", "outputs": ["out"], "params": params, "log": {"notebook": "copy.ipynb"}}
+    write_project(terminal, files, task, config="config.yaml", publish=["out", "copy.ipynb"])
+    terminal.check_output("run", "w.yaml")
+    assert (terminal.directory / "results/out").read_text() == "[7, '2026-03-01', inf]\n"
+    assert list_outputs(terminal.directory / "results/copy.ipynb") == [[], [], []]
+
+
+@pytest.mark.parametrize("code", ["raise SystemExit(0)", "exit()"])
+def test_exit_code_0_ends_the_notebook(terminal: Terminal, code: str) -> None:
+    notebook = format_notebook("!echo early >out", f"{code}\n!echo late >out", "!echo later >out")
+    write_project(terminal, {"a.ipynb": notebook}, {"script": "a.ipynb", "outputs": ["out"]}, publish=["out"])
+    terminal.check_output("run", "w.yaml")
+    assert (terminal.directory / "results/out").read_text() == "early\n"
+
+
+def test_another_exit_code_fails_the_notebook(terminal: Terminal) -> None:
+    write_project(terminal, {"a.ipynb": format_notebook("exit(3)")}, {"script": "a.ipynb"})
+    assert "SystemExit: 3" in run_failing(terminal)
+
+
+def test_command_that_fails_fails_its_cell(terminal: Terminal) -> None:
+    allowed = [code_cell(code, "raises-exception") for code in ("lines = !false | cat", "!echo $UNSET 2>/dev/null")]
+    local = "def show(word):\n    lines = !echo {word}\n    !test $word = {lines[0]}\n    print(lines)\nshow('a')"
+    notebook = format_notebook("!false || true", local, *allowed, "!false | cat", "print('after')")
+    task = {"script": "a.ipynb", "workdir": "project", "log": {"notebook": "copy.ipynb"}}
+    write_project(terminal, {"a.ipynb": notebook}, task)
+    assert "`false | cat` ended with exit code 1; if that is acceptable, append `|| true`" in run_failing(terminal)
+    last_outputs = [outputs[-1:] for outputs in list_outputs(terminal.directory / "copy.ipynb")]
+    assert last_outputs == [[], ["['a']\n"], ["ShellCommandError"], ["ShellCommandError"], ["ShellCommandError"], []]

@@ -46,3 +46,17 @@ def test_imports_and_paths_are_found_among_the_commands_of_ipython() -> None:
     assert {*iter_imports(parse_source(source), "")} == {"one", "two"}
     texts = find_python_names(Source("__main__", "a.ipynb", source)).texts["a.ipynb"]
     assert {text for text in texts if "." in text} == {"a.txt", "data/b.csv", "c.txt", "setup.py"}
+
+
+def test_parameters_tag_counts_and_injected_values_do_not() -> None:
+    tagged = code_cell("a", "parameters")
+    assert hash_cells(tagged, code_cell("a = 2", "injected-parameters"), "b") == hash_cells(tagged, "b")
+    assert hash_cells(tagged, "b") != hash_cells("a", "b")
+    assert hash_cells("a", code_cell("", "parameters"), "b") != hash_cells("a", "b")
+
+
+def test_digest_is_that_of_stored_cache_keys() -> None:
+    assert (
+        hash_cells("a", code_cell("b", "raises-exception"))
+        == "6b2108493ddc6a801110872bc7a6852792e3fc01bf06de591ff89263e5a6ea25"
+    )

@@ -27,7 +27,8 @@ def test_every_imported_package_is_declared() -> None:
     declared = {get_name(requirement) for group in groups for requirement in group}
     graph = grimp.build_graph(*OWN_PACKAGES, include_external_packages=True, cache_dir=None)
     # The environment of a job provides what executes its notebook.
-    graph.remove_module("warrener_services.job_submission.kinds.script_support.warrener_notebook")
+    for name in ("warrener_notebook", "warrener_parameters", "warrener_kernel"):
+        graph.remove_module(f"warrener_services.job_submission.kinds.script_support.{name}")
     imported = {module.partition(".")[0] for module in graph.modules if graph.find_modules_that_directly_import(module)}
     third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - {"annotationlib"}  # From Python 3.14.
     providers = packages_distributions()

@@ -21,7 +21,13 @@ from importlib.resources import files
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, normalize_path
+from warrener.core.shell_and_paths import (
+    R_SUFFIXES,
+    add_shell_fallback,
+    build_script_command,
+    get_input_path,
+    normalize_path,
+)
 from warrener.files.base import WaitReporter
 from warrener.files.manifest import Entry
 from warrener.files.patterns import PathPatterns
@@ -41,6 +47,7 @@ from warrener_services.job_submission.kinds.base import CommandJobs
 LAUNCHER_VARIABLE: Final = "WARRENER_SCRIPT_LAUNCHER"
 """The variable of a job with the path of the program that runs its Python script."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
+_NOTEBOOK_MODULES: Final = ("warrener_notebook.py", "warrener_parameters.py", "warrener_kernel.py")
 _R_ESCAPED_PATTERN: Final = re.compile(r'["\\\x00-\x1f\x7f]')
 _UNSAFE_NAME_PATTERN: Final = re.compile(r"[^\w.\[\]-]", re.ASCII)
 _MAX_NAME_CHARS: Final = 200
@@ -121,9 +128,19 @@ def _build_support_files(spec: JobSpec, task_name: str, timeout_s: float | None,
     values["import_roots"] = list_import_roots(normalize_path(str(spec.script)))
     values["split_dirs"] = sorted({*splits.values()} - {"."})
     if spec.notebook is not None:
-        code["warrener_notebook.py"] = _read_code("warrener_notebook.py")
-        values["executed_notebook"] = _locate_executed_notebook(spec, task_name)
+        code |= {name: _read_code(name) for name in _NOTEBOOK_MODULES}
+        values["notebook"] = {
+            "copy_path": _locate_executed_notebook(spec, task_name),
+            "params": _get_notebook_params(spec),
+            "interpreter": add_shell_fallback(build_script_command(""))[:-1],
+        }
     return {**code, "values.json": json.dumps(_tag_types(values)).encode()}
+
+
+def _get_notebook_params(spec: JobSpec) -> Json:
+    """Return the values for a notebook's variables. Dates stay text, as notebooks for papermill expect."""
+    types = [note for note in spec.value_types if note.kind != "date"]
+    return restore_types({"params": spec.params}, types)["params"]
 
 
 def _locate_executed_notebook(spec: JobSpec, task_name: str) -> str:

@@ -1,7 +1,8 @@
 """Executes the notebook of a job with nbclient, and saves a copy with its outputs after each cell.
 
 The job's own Python runs this module, and is also the kernel, whichever kernel the notebook names. The module must work
-with Python 3.9. Besides the standard library, it imports only Jupyter's packages, which the job's environment provides.
+with Python 3.9. Besides the standard library and its neighbours, it imports only Jupyter's packages, which the job's
+environment provides.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from warrener_parameters import NumberedCell, ParameterError, inject_parameters  # type: ignore[import-not-found]
+
 _PACKAGES = ("nbclient", "ipykernel")
 _OWN_DIR = str(Path(__file__).absolute().parent)
 _PREAMBLE_TAG = "snakemake-job-properties"
@@ -23,7 +26,10 @@ _PREAMBLE_TAG = "snakemake-job-properties"
 _PREAMBLE = """\
 __import__("sys").path.append({directory!r})
 snakemake = __import__("warrener_script").prepare_kernel()
+__import__("warrener_kernel").configure_shell(get_ipython(), {interpreter!r})
 """
+_SUCCESS_CODES = ("", "0", "None", "False")
+"""The texts of a `SystemExit` with which a script would succeed."""
 _COLOR_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
 _MAX_TEMP_DIR_BYTES = 60
 """A socket's path has at most about 100 bytes."""
@@ -33,15 +39,22 @@ class _NotebookError(Exception):
     """The notebook cannot be executed, or has failed."""
 
 
-def run_notebook(path: str, copy_path: str) -> int:
-    """Execute a notebook in the current directory, save it with its outputs at `copy_path`, and return an exit code."""
+def run_notebook(path: str, copy_path: str, params: dict[str, Any] | list[Any], interpreter: list[str]) -> int:
+    """Execute a notebook in the current directory, and return an exit code.
+
+    Args:
+        path: The notebook.
+        copy_path: Where to save it with its outputs.
+        params: The values for its variables.
+        interpreter: The program and the arguments that come before the text of a `!` command.
+    """
     try:
         if missing := [name for name in _PACKAGES if find_spec(name) is None]:
             raise _NotebookError(  # noqa: TRY301
                 f"cannot execute {path}: the job's Python ({sys.executable}) lacks {' and '.join(missing)}; add "
                 f"{' and '.join(_PACKAGES)} to the project's environment, or to the task's `pip` or `conda`"
             )
-        _Execution(path, Path(copy_path)).run()
+        _Execution(path, Path(copy_path), params, interpreter).run()
     except _NotebookError as error:
         sys.stderr.write(f"{error}\n")
         return 1
@@ -49,7 +62,7 @@ def run_notebook(path: str, copy_path: str) -> int:
 
 
 def _read_notebook(path: str) -> Any:
-    """Return a Python notebook without its outputs."""
+    """Return a Python notebook without its outputs, in the current format."""
     import nbformat
 
     try:
@@ -67,18 +80,22 @@ def _read_notebook(path: str) -> Any:
     for cell in notebook.cells:
         if cell.cell_type == "code":
             cell.update(outputs=[], execution_count=None)
-    return notebook
+    return nbformat.v4.upgrade(notebook)
 
 
 class _Execution:
     """One execution of a notebook."""
 
-    def __init__(self, path: str, copy_path: Path) -> None:
+    def __init__(self, path: str, copy_path: Path, params: dict[str, Any] | list[Any], interpreter: list[str]) -> None:
         self._path = path
         self._copy_path = copy_path
+        self._interpreter = interpreter
         self._notebook = _read_notebook(path)
-        cells = [*enumerate(self._notebook.cells, 1)]
-        cells = [(number, cell) for number, cell in cells if _PREAMBLE_TAG not in cell.metadata.get("tags", ())]
+        cells = [NumberedCell(number, cell) for number, cell in enumerate(self._notebook.cells, 1)]
+        try:
+            cells = inject_parameters([one for one in cells if not one.has_tag(_PREAMBLE_TAG)], params)
+        except ParameterError as error:
+            raise _NotebookError(f"{path} was not executed: {error}") from None
         self._notebook.cells = [cell for _, cell in cells]
         self._cell_numbers = [number for number, _ in cells]
         self._cell_index = 0
@@ -95,6 +112,8 @@ class _Execution:
                 self._execute(directory)
         except CellExecutionError as error:
             outputs = self._notebook.cells[self._cell_index].outputs
+            if error.ename == "SystemExit" and error.evalue in _SUCCESS_CODES:
+                return
             lines = [line for output in outputs for line in output.get("traceback", ())]
             sys.stderr.write(_COLOR_PATTERN.sub("", "\n".join(lines)) + "\n")
             message = f"{error.ename}: {error.evalue}"
@@ -133,7 +152,7 @@ class _Execution:
         self._client.execute(cleanup_kc=True, env={**os.environ, "IPYTHONDIR": temp_dir})
 
     async def _prepare_kernel(self, **_: Any) -> None:
-        code = _PREAMBLE.format(directory=_OWN_DIR)
+        code = _PREAMBLE.format(directory=_OWN_DIR, interpreter=self._interpreter)
         reply = (await self._client.kc.execute(code, silent=True, store_history=False, reply=True))["content"]
         if reply["status"] != "ok":
             problem = f"{reply.get('ename')}: {reply.get('evalue')}"
@@ -152,7 +171,8 @@ class _Execution:
         self._save()
 
     def _locate_cell(self) -> str:
-        return f"cell {self._cell_numbers[self._cell_index]} of {self._path}"
+        number = self._cell_numbers[self._cell_index]
+        return f"cell {number} of {self._path}" if number else f"the cell with the `params` of {self._path}"
 
     def _save(self) -> None:
         text = json.dumps(self._notebook, indent=1, sort_keys=True) + "\n"

@@ -240,8 +240,8 @@ def run_script(namespace: dict[str, Any]) -> None:
         os.environ[_DIRECTORY_VARIABLE] = os.getcwd()
         del sys.argv[0]
         _prepare_files(values)
-    if "executed_notebook" in values:
-        sys.exit(__import__("warrener_notebook").run_notebook(values["script"], values["executed_notebook"]))
+    if "notebook" in values:
+        sys.exit(__import__("warrener_notebook").run_notebook(values["script"], **values["notebook"]))
     snakemake = _prepare_process(values, is_first_process=is_first_process)
     directory = os.environ[_DIRECTORY_VARIABLE]
     path = os.path.join(directory, values["script"])
