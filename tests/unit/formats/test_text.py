@@ -54,3 +54,9 @@ def test_no_break_space_in_settings_is_named(tmp_path: Path) -> None:
     (tmp_path / "warrener.toml").write_bytes('project =\xa0"liver"\n'.encode())
     with pytest.raises(InvalidSettingsError, match=r"toml:1: .* has a no-break space"):
         load_configuration(tmp_path)
+
+
+@pytest.mark.parametrize("data", [b"\xef\xbb\xbfZ\xc3\xbcrich,Gen\xe8ve", b"\xff\xfe\x2d\x4e\x2d"])
+def test_content_that_contradicts_its_byte_order_mark_is_refused(data: bytes) -> None:
+    with pytest.raises(OSError, match="its text encoding is mixed"):
+        decode_text(data)

@@ -19,6 +19,7 @@ from itertools import islice, pairwise, takewhile
 from typing import Final
 
 from warrener.formats.validation_messages import format_name
+from warrener.workflows.tables.merged_cells import MergedCell
 from warrener.workflows.tables.records import Record, TableError, iter_records
 from warrener.workflows.tables.workbooks import is_workbook, parse_worksheets
 
@@ -49,6 +50,7 @@ class Layout:
         is_certain: False if the header might also be a comment or a title, and no needed column confirms it.
         problem: Why the table cannot be read in this way.
         worksheet: The title of the worksheet, if the workbook has others that are not empty.
+        merged: The merged cells of the worksheet.
     """
 
     read: Callable[[], Iterator[Record]]
@@ -60,6 +62,7 @@ class Layout:
     is_certain: bool = True
     problem: str = ""
     worksheet: str = ""
+    merged: Sequence[MergedCell] = ()
 
 
 def fold_name(name: str) -> str:
@@ -94,7 +97,7 @@ def find_layout(name: str, text: str, needed: Collection[str], *, takes_first_wo
 def _choose_worksheet(name: str, text: str, needed: set[str], *, takes_first: bool) -> Layout | None:
     sheets = parse_worksheets(name, text)
     layouts = [
-        replace(layout, worksheet=sheet.title if sheets[1:] else "")
+        replace(layout, worksheet=sheet.title if sheets[1:] else "", merged=sheet.merged)
         for sheet in sheets
         if (layout := _find_header(sheet.iter_records, "", needed))
     ]

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from warrener.formats.text import decode_text
 from warrener.formats.validation_messages import format_name
 from warrener.workflows.tables.layout import SEPARATORS, Layout, find_layout, fold_name, is_number, is_section
+from warrener.workflows.tables.merged_cells import MergedCellFiller
 from warrener.workflows.tables.records import Record, TableError
 from warrener.workflows.tables.workbooks import convert_workbook, is_workbook
 
@@ -98,6 +99,7 @@ class Table:
         self.is_certain = layout.is_certain and not (self._is_shifted and self._may_have_title())
         if not is_preview:
             self._match_columns(needed)
+        self._needed = needed or self.columns
 
     def iter_rows(self) -> Iterator[Row]:
         """Yield the rows. Raise `TableError` at one that is invalid or ambiguous."""
@@ -106,6 +108,7 @@ class Table:
         unnamed = [n for n, column in enumerate(self.columns) if not column and n]
         has_ended = was_skipped = False
         omitted = 0
+        filler = MergedCellFiller(self._layout.merged, self.line, self.columns, self._needed)
         for record in self._layout.read():
             is_below = record.line > self.line
             has_ended = has_ended or (is_below and self._layout.has_sections and is_section(record))
@@ -117,12 +120,13 @@ class Table:
                 continue
             was_skipped = False
             if is_below:
-                self._check_row(record)
-                if (omitted := omitted + width - len(record.cells)) > MAX_OMITTED_CELLS:
+                row = filler.fill(record) if self._layout.merged else record
+                self._check_row(row)
+                if (omitted := omitted + width - len(row.cells)) > MAX_OMITTED_CELLS:
                     raise self._build_error(
                         record.line, f"the rows lack more than {MAX_OMITTED_CELLS:,} cells; remove columns"
                     )
-                cells = record.cells[:width] + [""] * (width - len(record.cells))
+                cells = row.cells[:width] + [""] * (width - len(row.cells))
                 self.unnamed_columns.update(n for n in unnamed if cells[n])
                 yield Row(record.line, cells)
 

@@ -10,7 +10,7 @@ import json
 import re
 import warnings
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from datetime import date, datetime, time, timedelta
 from functools import lru_cache
@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from warrener.formats.validation_messages import format_name
+from warrener.workflows.tables.merged_cells import MergedCell
 from warrener.workflows.tables.records import Record, TableError
 
 WORKBOOK_SUFFIXES: Final = (".xlsx", ".xlsm")
@@ -26,6 +27,9 @@ MAX_UNPACKED_BYTES: Final = 128 * 1024 * 1024
 """The maximum size of the XML in a workbook, and the maximum number of characters in its cells."""
 MAX_WORKBOOK_CELLS: Final = 5_000_000
 """The maximum number of cells in a workbook, including the empty ones above and to the left of others."""
+_MERGE_PATTERN: Final = re.compile(
+    rb"""<(?:\w++:)?mergeCell\s++ref\s*+=\s*+["']([A-Z]{1,3}\d{1,7}:[A-Z]{1,3}\d{1,7})["']""", re.IGNORECASE
+)
 
 
 class Worksheet(NamedTuple):
@@ -34,6 +38,7 @@ class Worksheet(NamedTuple):
     title: str
     rows: list[tuple[int, list[str]]]
     problems: list[tuple[int, str]]
+    merged: Sequence[MergedCell] = ()
 
     def iter_records(self) -> Iterator[Record]:
         """Yield the rows, all with the same number of cells."""
@@ -122,7 +127,43 @@ def _read_worksheets(name: str, data: bytes, max_rows: int | None, max_chars: in
         > MAX_WORKBOOK_CELLS
     ):
         raise _build_size_error(name, f"{MAX_WORKBOOK_CELLS:,} cells")
-    return [*sheets.values()]
+    ranges = dict(_iter_merged_ranges(data))
+    found = [one._replace(merged=[*_iter_merged_cells(one, ranges.get(one.title, ()))]) for one in sheets.values()]
+    char_count += sum(len(cell.text) * (cell.bottom - cell.top) for one in found for cell in one.merged)
+    if char_count > max_chars:
+        raise _build_size_error(name, f"{max_chars:,} characters")
+    return found
+
+
+def _iter_merged_ranges(data: bytes) -> Iterator[tuple[str, list[str]]]:
+    """Yield the title of each worksheet, and its merged ranges such as `B2:B4`.
+
+    openpyxl has these only when it loads a whole workbook, and then builds an object for every cell that they cover.
+    """
+    from openpyxl.reader.excel import ExcelReader
+
+    reader = ExcelReader(BytesIO(data), read_only=True, keep_links=False)
+    with reader.archive as archive:
+        reader.read_manifest()
+        reader.read_workbook()
+        for sheet, relation in reader.parser.find_sheets():
+            if sheet.state == "visible" and relation.target in reader.valid_files:
+                yield sheet.name, [found.decode() for found in _MERGE_PATTERN.findall(archive.read(relation.target))]
+
+
+def _iter_merged_cells(sheet: Worksheet, ranges: Sequence[str]) -> Iterator[MergedCell]:
+    """Yield the merged cells that have a value, down to the last row of the worksheet."""
+    from openpyxl.utils import range_boundaries
+
+    rows = dict(sheet.rows) if ranges else {}
+    seen = set[tuple[int, int]]()
+    for text in ranges:
+        bounds: Any = range_boundaries(text)
+        left, top, right, bottom = bounds
+        cells = rows.get(top, ())
+        if left <= len(cells) and cells[left - 1] and top <= bottom and (top, left) not in seen:
+            seen.add((top, left))
+            yield MergedCell(top, min(bottom, sheet.rows[-1][0]), left - 1, right - 1, cells[left - 1])
 
 
 def _iter_rows(data: bytes, max_rows: int | None, *, with_results: bool) -> Iterator[tuple[str, int, Any]]:

@@ -81,3 +81,34 @@ def test_damaged_workbook_is_refused() -> None:
 def test_unpacked_size_is_bounded() -> None:
     with pytest.raises(TableError, match="more than 1,000 bytes when it is unpacked"):
         convert_workbook("s.xlsx", save(build(s=[["sample"]])), max_bytes=1_000)
+
+
+def read_merged(rows: list[list[Any]], *ranges: str, needed: tuple[str, ...] = ("sample", "group")) -> list[str]:
+    workbook = build(notes=[["read me"]], s=rows)
+    merges = "".join(f'<mergeCell ref="{one}"/>' for one in ranges)
+    data = save(workbook, b"</sheetData>", f"</sheetData><mergeCells>{merges}</mergeCells>".encode())
+    return [",".join(row.cells) for row in parse_table("s.xlsx", decode_table("s.xlsx", data), needed).iter_rows()]
+
+
+def test_merged_cell_gives_its_value_to_all_of_its_rows() -> None:
+    rows: list[list[Any]] = [["Liver study"], ["sample", "group"], ["A", "tumour"], ["B 2"], ["# from May"], [], ["C"]]
+    rows += [["D", 2], [None, 3], ["E"]]
+    expected = ["A,tumour", "B 2,tumour", "C,tumour", "D,2", "D,3", "E,"]
+    assert read_merged(rows, "A1:B1", "B3:B7", "A5:A5", "A8:A9") == expected
+
+
+def test_merged_cells_add_no_rows() -> None:
+    rows: list[list[Any]] = [["sample", "group"], [], ["A", "x"], [], ["B", "y"]]
+    assert read_merged(rows, "A1:A2", "B1:B2", "A3:A4", "B3:B4", "B5:XFD1048576") == ["A,x", "B,y"]
+
+
+def test_merged_cell_may_reach_into_a_column_that_is_not_needed() -> None:
+    assert read_merged([["sample", "group", "note"], ["A", "x"], ["B"]], "B2:C3") == ["A,x,", "B,x,"]
+
+
+@pytest.mark.parametrize(
+    ("row", "merged", "needed"), [(["A", "x"], "B2:C2", ("sample", "group")), (["Controls"], "A2:C2", ("sample",))]
+)
+def test_value_across_columns_is_refused(row: list[str], merged: str, needed: tuple[str, ...]) -> None:
+    with pytest.raises(TableError, match=r"s\.xlsx:2: the merged cell '\w+' reaches into the column"):
+        read_merged([["sample", "batch", "group"], row], merged, needed=needed)
