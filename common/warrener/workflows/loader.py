@@ -231,6 +231,7 @@ class _Includer:
         problems: list[ValidationProblem] = []
         reader = ValueReader(parse_params(declarations, []))
         given = reader.read_layer(include.params, lambda path: locate(("params", *path)), has_templates=True)
+        reader.check_keys(given, lambda path: locate(("params", *path)))
         values = bind_params(declarations, given, own["params"], problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate_problem))

@@ -33,6 +33,7 @@ from warrener.formats.validation_messages import (
     format_path,
     format_problems,
 )
+from warrener.workflows.param_keys import find_misspelled_key
 from warrener.workflows.param_layers import REPLACE_KEY, build_layer, get_nested_value
 from warrener.workflows.spec.params import (
     NON_FINITE_NUMBERS,
@@ -45,7 +46,7 @@ from warrener.workflows.spec.params import (
     find_param,
     get_field,
     get_item_spec,
-    infer_type,
+    infer_kind,
 )
 from warrener.workflows.spec.value_types import DATE_PATTERN, ValueType
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -102,7 +103,7 @@ def describe_list(items: Sequence[Json]) -> ListFacts:
     has_words = not _BOOLEAN_WORDS.keys().isdisjoint(map(str.lower, texts))
     plain = (text for text in texts if text.lower() not in _BOOLEAN_WORDS)
     has_text = has_words and any(
-        not isinstance(text, Spelled) or _get_kind(_parse_spelling(text)) == "string" for text in plain
+        not isinstance(text, Spelled) or infer_kind(_parse_spelling(text)) == "string" for text in plain
     )
     return ListFacts(has_text, max(map(float, _TENTHS.intersection(texts)), default=0.0))
 
@@ -174,15 +175,23 @@ class ValueReader:
             for name, value in layer.items()
         }
         if problems := self._problems or [*find_non_json(values)]:
-            locate = locate or (lambda path: format_path((*self._path, *path)))
-            raise InvalidWorkflowError(format_problems(problems, locate))
+            raise InvalidWorkflowError(format_problems(problems, locate or self._locate))
         return values
 
-    def read_json(self, layer: Mapping[str, Json]) -> dict[str, Json]:
-        """Like `read_layer`, for values whose depth and content nothing has checked yet."""
+    def check_keys(
+        self, layer: Mapping[str, Json], locate: Locator | None = None, earlier: Mapping[str, Json] | None = None
+    ) -> None:
+        """Refuse a whole layer that has been read, if a new key resembles one of the defaults or of `earlier`."""
+        if problem := find_misspelled_key(self._specs, earlier or {}, layer):
+            raise InvalidWorkflowError(format_problems([problem], locate or self._locate))
+
+    def read_json(self, layer: Mapping[str, Json], earlier: Mapping[str, Json] | None = None) -> dict[str, Json]:
+        """Like `read_layer` and `check_keys`, for values whose depth and content nothing has checked yet."""
         if problems := [*find_non_json(dict(layer), self._path)]:
             raise InvalidWorkflowError(format_problems(problems))
-        return self.read_layer(layer)
+        values = self.read_layer(layer)
+        self.check_keys(values, earlier=earlier)
+        return values
 
     def read_text(self, name: str, text: str, label: str) -> dict[str, Json]:
         """Return the layer for what a user has typed for a dotted name. `label` starts an error message."""
@@ -194,6 +203,9 @@ class ValueReader:
             raise InvalidWorkflowError([f"{label}: {error.problems[0]}"]) from error
         depth = name.count(".") + 1
         return self.read_layer(build_layer(name, value), lambda path: label + _format_suffix(path[depth:]))
+
+    def _locate(self, path: JsonPath) -> str:
+        return format_path((*self._path, *path))
 
     def _read(self, value: Json, spec: ParamSpec | None, old: Json, place: Place) -> Json:
         spec = spec or _UNDECLARED
@@ -214,7 +226,7 @@ class ValueReader:
             return str(value)
         else:
             value = self._read_scalar(value, spec, old, place)
-        kinds = (_get_kind(old), _get_kind(value))
+        kinds = (infer_kind(old), infer_kind(value))
         is_other = None not in kinds and kinds[0] != kinds[1] and not (kinds[0] == "string" and isinstance(value, str))
         if spec.type is None and is_other:
             expected = f"expected {TYPE_DESCRIPTIONS[str(kinds[0])]} like the value that it replaces"
@@ -259,7 +271,7 @@ class ValueReader:
             return self._read_text(value, spec, old, place) if isinstance(value, str) else value
         if kind == "number":
             number = _parse_spelling(_UNDERSCORE_PATTERN.sub("", value))
-            return number if _get_kind(number) in ("number", None) else _parse_spelling(value)
+            return number if infer_kind(number) in ("number", None) else _parse_spelling(value)
         found = _parse_spelling(value)
         if kind is None and spec.choices:
             is_choice = any(type(choice) is type(found) and choice == found for choice in spec.choices)
@@ -278,7 +290,7 @@ class ValueReader:
             is_open = is_undeclared and old.lower() in _PLACEHOLDERS
             if isinstance(found, bool) and (is_undeclared or spec.is_inferred):
                 self._refuse(place, _ask_for_declaration(text, old, "a boolean"))
-            elif is_open and _get_kind(found) == "number":
+            elif is_open and infer_kind(found) == "number":
                 self._refuse(place, _ask_for_declaration(text, old, "a number"))
             elif is_open and text.lower() in _BOOLEAN_WORDS and old.lower() not in _BOOLEAN_WORDS:
                 self._refuse(place, _ask_for_declaration(text, old, "a boolean"))
@@ -402,19 +414,13 @@ def _parse_typed(text: str) -> Json:
 
 
 def _suggest_correction(value: Json, kind: ParamType | None) -> str:
-    if kind == "string" and _get_kind(value) == "number":
+    if kind == "string" and infer_kind(value) == "number":
         return "put it in quotes"
-    if isinstance(value, str) and _get_kind(_parse_spelling(value)) == kind:
+    if isinstance(value, str) and infer_kind(_parse_spelling(value)) == kind:
         return "remove its quotes"
     if isinstance(value, str) and kind == "number" and "," in value:
         return "write it with a point and without commas"
     return "correct it"
-
-
-def _get_kind(value: Json) -> ParamType | None:
-    """Return the type of a value, without telling whole numbers from others."""
-    kind = infer_type(value)
-    return "number" if kind == "integer" or (kind == "string" and value in NON_FINITE_NUMBERS) else kind
 
 
 def _get_expected_kind(spec: ParamSpec, old: Json) -> ParamType | None:
@@ -423,7 +429,7 @@ def _get_expected_kind(spec: ParamSpec, old: Json) -> ParamType | None:
         kinds = {_get_expected_kind(option, None) for option in spec.options}
         return kinds.pop() if len(kinds) == 1 else None
     if spec.type is None:
-        return None if spec.choices else _get_kind(old)
+        return None if spec.choices else infer_kind(old)
     if spec.type in STRING_PARAM_TYPES:
         return "string"
     return {"integer": "number", "any": None}.get(spec.type, spec.type)
@@ -432,7 +438,7 @@ def _get_expected_kind(spec: ParamSpec, old: Json) -> ParamType | None:
 def _get_sample(items: Collection[Json]) -> Json:
     """Return a value with the types on which all items of a list agree, or None if there are none."""
     items = [item for item in items if item is not None]
-    kinds = {*map(_get_kind, items)}
+    kinds = {*map(infer_kind, items)}
     if kinds == {"list"}:
         return [_get_sample([inner for item in items for inner in item])]
     if kinds == {"object"}:

@@ -26,6 +26,10 @@ from warrener.workflows.yaml_reader import (
 
 ValuesFile = tuple[Mapping[str, Json], Locator]
 """The values of a file as they are written, and what formats their paths for error messages."""
+_EMPTY_WORKFLOW_FIELDS = ("description", "params", "config", "values", "include", "defaults", "finally", "calendars")
+_EMPTY_JOB_FIELDS = ("inputs", "outputs", "temporary", "optional", "log", "env", "files", "params", "args", "kwargs")
+_EMPTY_DEFAULT_FIELDS = ("limits", "requires", "prefer", "target_options")
+"""In a task, these must have a value, because an empty one might keep or remove what `defaults` has."""
 
 
 def parse_values_file(text: str, name: str) -> ValuesFile:
@@ -68,11 +72,14 @@ def read_layers(
         config = [(result["config"], lambda path: locate(("config", *path)))]
     if config is not None:
         result["config"] = read_files(reader, config, is_config=True)
+    configured = None if config is None else result["config"]
 
     def read(layer: Json, base: JsonPath, *, has_templates: bool = False) -> Json:
         if not isinstance(layer, dict):
             return parse_scalars(layer)
-        return reader.read_layer(layer, lambda path: locate((*base, *path)), has_templates=has_templates)
+        values = reader.read_layer(layer, lambda path: locate((*base, *path)), has_templates=has_templates)
+        reader.check_keys(values, lambda path: locate((*base, *path)), configured)
+        return values
 
     if isinstance(sets := result.get("values"), dict):
         result["values"] = {name: read(layer, ("values", name)) for name, layer in sets.items()}
@@ -106,6 +113,7 @@ class _FileReader:
             case ("tasks", _, "approve", "fields"):
                 return self._read_fields(value, path, (), set())
         found = {str(key): self.read(item, (*path, str(key))) for key, item in value.items()}
+        found = _drop_empty(found, _list_omissible_fields(path))
         if path[:1] == ("tasks",) and len(path) == len(("tasks", "name")) and "script" in value:
             return add_value_types(found, [*_iter_numbered(value.get("params"), ("params",))])
         return found
@@ -139,7 +147,7 @@ class _FileReader:
 
         if not isinstance(written, dict):
             return read_value(written, ParamSpec())
-        found = parse_scalars(written)
+        found = _drop_empty(parse_scalars(written), ["description"])
         found |= {
             name: str(written[name])
             for name in ("pattern", "description")
@@ -156,6 +164,24 @@ class _FileReader:
         if "default" in written:
             found["default"] = read_value(written["default"], _parse_rules(found, without=("default",)), "default")
         return found
+
+
+def _list_omissible_fields(path: JsonPath) -> Sequence[str]:
+    """Return the texts, lists and mappings at a place for which an empty value can only mean that there is none."""
+    match path:
+        case ():
+            return _EMPTY_WORKFLOW_FIELDS
+        case ("defaults",):
+            return _EMPTY_DEFAULT_FIELDS
+        case ("tasks", _):
+            return ("description", "needs", *_EMPTY_JOB_FIELDS)
+    return ()
+
+
+def _drop_empty(fields: dict[str, Json], names: Sequence[str]) -> dict[str, Json]:
+    if not names:
+        return fields
+    return {name: value for name, value in fields.items() if value is not None or name not in names}
 
 
 def _parse_rules(declaration: Mapping[str, Json], without: Sequence[str]) -> ParamSpec:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import difflib
-import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,16 +23,15 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, NotF
 from warrener.formats.durations import parse_duration
 from warrener.formats.json_utils import Json
 from warrener.formats.timezones import to_utc
-from warrener.formats.validation_messages import MAX_PROBLEMS, MAX_SUGGESTION_CANDIDATES, format_path
+from warrener.formats.validation_messages import format_path
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.loader import load_workflow
-from warrener.workflows.param_layers import REPLACE_KEY, merge_params
+from warrener.workflows.param_layers import merge_params
 from warrener.workflows.param_values import ValueReader
-from warrener.workflows.spec.params import ParamSpec, fill_defaults, parse_workflow_params
+from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
 from warrener.workflows.spec.value_types import ValueType
 from warrener.workflows.workflow_values import parse_values_file, read_files
 from warrener.workflows.yaml_reader import parse_yaml
-from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -174,7 +170,7 @@ def read_params(
     on_types: Callable[[set[ValueType]], None] = lambda _: None,
     earlier: Mapping[str, Json] | None = None,
 ) -> dict[str, Json]:
-    """Merge the parameters in some files and in `name=value` pairs, in that order. Warn about likely misspellings.
+    """Merge the parameters in some files and in `name=value` pairs, in that order.
 
     `on_source` receives the `ConfigurationSource` of the files, if they can be read again, and `on_types` the notes
     for scripts. `earlier` has the values of the run that these change.
@@ -184,34 +180,22 @@ def read_params(
     """
     reader = ValueReader(declared)
     reader.add_earlier(earlier or {})
-    from_files = read_files(reader, [parse_values_file(_read_text(str(f), f"--params {f}"), str(f)) for f in files])
+    from_files: dict[str, Json] = {}
+    for file in files:
+        values, locate = parse_values_file(_read_text(str(file), f"--params {file}"), str(file))
+        layer = read_files(reader, [(values, locate)])
+        reader.check_keys(layer, locate, merge_params(earlier or {}, from_files))
+        from_files = merge_params(from_files, layer)
     overrides = _parse_declared_pairs(reader, pairs, "-p", "a parameter")
+    try:
+        reader.check_keys(overrides, lambda path: f"-p {format_path(path)}", merge_params(earlier or {}, from_files))
+    except InvalidWorkflowError as error:
+        raise InvalidRequestError(error.problems[0]) from error
     params = merge_params(from_files, overrides)
     on_types(reader.types)
     if files and all(file.is_file() and not file.absolute().is_relative_to("/dev") for file in files):
         on_source({"paths": [str(file.absolute()) for file in files], "values": params, "overrides": overrides})
-    for warning in _find_similar_keys(declared, fill_defaults(declared, {}), params, ("params",)):
-        print_stderr(f"warning: {warning}")
     return params
-
-
-def _find_similar_keys(
-    fields: Mapping[str, ParamSpec] | None,
-    defaults: Mapping[str, Json],
-    given: Mapping[str, Json],
-    path: tuple[str, ...],
-) -> Iterator[str]:
-    """Describe each new key of a mapping without `fields` that resembles one of its default. It may be intended."""
-    for key, value in islice(given.items(), MAX_PROBLEMS):
-        if isinstance(value, dict) and isinstance(defaults.get(key), dict) and REPLACE_KEY not in value:
-            spec = (fields or {}).get(key) or ParamSpec()
-            yield from _find_similar_keys(spec.fields, defaults[key], value, (*path, key))
-        elif fields is None and key not in defaults:
-            # Keys that differ only in their numbers, such as those of samples, are not misspellings.
-            stem = re.sub(r"\d+", "", key)
-            known = [name for name in islice(defaults, MAX_SUGGESTION_CANDIDATES) if re.sub(r"\d+", "", name) != stem]
-            for similar in difflib.get_close_matches(key, known, n=1, cutoff=0.8):
-                yield f"{format_path((*path, key))} is a new key; did you mean '{similar}'?"
 
 
 def _parse_declared_pairs(reader: ValueReader, pairs: Sequence[str], option: str, label: str) -> dict[str, Json]:

@@ -2,15 +2,17 @@
 
 from functools import reduce
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import InvalidWorkflowError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.formats.json_utils import Json
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_layers import merge_params
+from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.params import ParamSpec, fill_defaults, flatten_params, to_exact_layer
@@ -91,9 +93,60 @@ def test_mapping_can_be_replaced(tmp_path: Path) -> None:
     assert definition.resolve_params(layer)["ref"] == {"release": "1.10"}
 
 
-def test_new_key_that_resembles_another_gets_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    read_params(load(tmp_path).params, ["ref.relase=3", "ref.build2=c", "ref.species=cat"])
-    assert capsys.readouterr().err == "warning: params.ref.relase is a new key; did you mean 'release'?\n"
+@pytest.mark.parametrize(
+    ("pairs", "earlier", "message"),
+    [
+        (["ref.relase=3"], {}, r"-p ref\.relase: there is no such key .* did you mean 'release'"),
+        (["ref.BUILD=c"], {}, "did you mean 'build'"),
+        (["ref.specis=cat"], {"ref": {"species": "dog"}}, "did you mean 'species'"),
+    ],
+)
+def test_new_key_that_resembles_another_is_refused(
+    tmp_path: Path, pairs: list[str], earlier: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(InvalidRequestError, match=message):
+        read_params(load(tmp_path).params, pairs, earlier=earlier)
+
+
+def test_misspelled_key_is_refused_in_files_requests_and_values(tmp_path: Path) -> None:
+    declared = load(tmp_path, one="ref:\n  relase: x").params
+    with pytest.raises(InvalidWorkflowError, match=r"one\.yaml:2: ref\.relase: there is no such key"):
+        read_params(declared, [], [tmp_path / "one.yaml"])
+    with pytest.raises(InvalidWorkflowError, match=r"params\.ref\.relase: there is no such key"):
+        ValueReader(declared).read_json({"ref": {"relase": "x"}})
+    with pytest.raises(InvalidWorkflowError, match=r"values\.prod\.trim\.qualty: there is no such key"):
+        load_workflow("{workflow: w, config: {trim: {quality: 1}}, values: {prod: {trim: {qualty: 2}}}}", "w")
+
+
+def test_other_new_keys_are_accepted(tmp_path: Path) -> None:
+    declared = load(tmp_path).params
+    assert read_params(declared, ["ref.build2=c", "ref.species=cat"]) == {"ref": {"build2": "c", "species": "cat"}}
+    assert read_params(declared, ["ref._replace=true", "ref.relase=x"]) == {"ref": {"relase": "x", "_replace": True}}
+    earlier = {"ref": {"relase": "x"}}
+    assert ValueReader(declared).read_json(earlier, earlier) == earlier
+
+
+def test_star_declares_that_similar_keys_are_new() -> None:
+    text = 'workflow: w\nconfig: {groups: {treated: a}}\nparams: {groups: {fields: {"*": {}}}}\ntasks: {a: {shell: x}}'
+    definition = load_workflow(text, "w")
+    layer = read_params(definition.params, ["groups.untreated=b"])
+    assert definition.resolve_params(layer) == {"groups": {"treated": "a", "untreated": "b"}}
+
+
+def test_any_number_replaces_a_plain_default() -> None:
+    text = "{workflow: w, params: {a: 5, b: 5, c: {type: integer, default: 5}}, tasks: {a: {shell: x}}}"
+    definition = load_workflow(text, "w")
+    assert repr(definition.resolve_params(read_params(definition.params, ["a=0.5"]))) == "{'a': 0.5, 'b': 5, 'c': 5}"
+    with pytest.raises(InvalidWorkflowError, match="expected a whole number"):
+        definition.resolve_params({"c": 0.5})
+
+
+def test_empty_optional_fields_are_omitted() -> None:
+    task = "{shell: x, description: , needs: , inputs: , outputs: , env: }"
+    params = "{a: {default: 1, description: }}"
+    text = f"description:\nworkflow: w\nconfig:\ndefaults:\nparams: {params}\ntasks: {{a: {task}}}"
+    definition = load_workflow(text, "w").definition
+    assert definition == {"workflow": "w", "params": {"a": {"default": 1}}, "tasks": {"a": {"shell": "x"}}}
 
 
 def test_form_has_a_field_for_each_fixed_key(tmp_path: Path) -> None:
@@ -107,7 +160,7 @@ def test_form_has_a_field_for_each_fixed_key(tmp_path: Path) -> None:
     [
         ({"trim": {"qualty": 1}}, "params.trim.qualty: there is no such key; did you mean 'quality'?"),
         ({"trim": {"quality": 41}}, "params.trim.quality: must be at most 40, not 41"),
-        ({"trim": {"min_length": "x"}}, "params.trim.min_length: expected a whole number, got the text 'x'"),
+        ({"trim": {"min_length": "x"}}, "params.trim.min_length: expected a number, got the text 'x'"),
         ({"trim": 5}, "params.trim: expected a mapping, got the number 5"),
         ({"units": {"A": {}}}, "params.units.A.reads: this parameter is required, and none was given"),
         ({"report": {"pages": 2}}, "params.report.title: this parameter is required, and none was given"),

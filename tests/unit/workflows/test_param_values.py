@@ -102,7 +102,7 @@ class Ways:
       [("False", False), ("TRUE", True), ("no", REFUSED), ("0", REFUSED), ("flase", REFUSED)]),
     ("config: {x: 5}", "0.10", 0.1), ("config: {x: 5}", "1_000_000", 1_000_000), ("config: {x: 5}", "1,5", REFUSED),
     ("config: {x: 5}", "auto", REFUSED), ("config: {x: 5}", ".inf", "+Infinity"), ("config: {x: 5}", "010", REFUSED),
-    ("config: {x: 5}", "null", None), ("config: {x: a}", "null", None), ("params: {x: 5}", "2.5", REFUSED),
+    ("config: {x: 5}", "null", None), ("config: {x: a}", "null", None), ("params: {x: 5}", "2.5", 2.5),
     ("config: {x: none}", "false", REFUSED), ("params: {x: none}", "false", REFUSED),
     ("config: {x: auto}", "8", REFUSED), ("params: {x: all}", "21", "21"), ("config: {x: all}", "[a, b]", REFUSED),
     ("params: {x: {type: string, default: none}}", "false", "false"),

@@ -434,8 +434,7 @@ def get_project_paths(
 def _parse_param(spec: Json, path: JsonPath, problems: list[ValidationProblem]) -> ParamSpec:
     """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
     if not isinstance(spec, dict):
-        kind = "number" if isinstance(spec, str) and spec in NON_FINITE_NUMBERS else infer_type(spec)
-        return ParamSpec(type=kind, default=spec, is_inferred=True)
+        return ParamSpec(type=infer_kind(spec), default=spec, is_inferred=True)
     param = _parse_declaration(spec, path, problems)
     if param is None:
         return ParamSpec()
@@ -550,6 +549,12 @@ def infer_type(value: Json) -> ParamType | None:
         if _has_type(value, types):
             return name
     return None
+
+
+def infer_kind(value: Json) -> ParamType | None:
+    """Like `infer_type`, but without telling whole numbers from others, because any number can replace another."""
+    kind = infer_type(value)
+    return "number" if kind == "integer" or (kind == "string" and value in NON_FINITE_NUMBERS) else kind
 
 
 def _has_type(value: Json, types: tuple[type, ...]) -> bool:

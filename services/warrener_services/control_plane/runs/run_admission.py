@@ -97,16 +97,21 @@ class SubmissionPlanner:
             id_time=id_time,
         )  # fmt: skip
 
-    def read_params(self, params: Mapping[str, Json], new_names: Collection[str] | None = None) -> dict[str, Json]:
+    def read_params(
+        self,
+        params: Mapping[str, Json],
+        new_names: Collection[str] | None = None,
+        earlier: Mapping[str, Json] | None = None,
+    ) -> dict[str, Json]:
         """Return the parameters of a submission with their types, or raise `InvalidWorkflowError`.
 
-        `new_names` has those that have not been accepted before, unless those are all. The arguments of a Python
-        workflow keep their types, as in any call.
+        `new_names` has those that have not been accepted before, unless those are all. `earlier` has the values of
+        the run that these change. The arguments of a Python workflow keep their types, as in any call.
         """
         new = {name: value for name, value in params.items() if new_names is None or name in new_names}
         if not new or any(task.policy.is_workflow_function for task in self._definition.task_templates):
             return {**params}
-        return {**params, **ValueReader(self._definition.params).read_json(new)}
+        return {**params, **ValueReader(self._definition.params).read_json(new, earlier)}
 
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
         """Plan a run. Raise `InvalidWorkflowError` if it is invalid."""

@@ -308,6 +308,9 @@ async def validate_like_run(
         "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
         **fields,
     }
-    changed = [*drop_unchanged(params, json.loads(run.params))]
+    earlier = json.loads(run.params)
+    changed = [*drop_unchanged(params, earlier)]
     body = dump_json(submission).encode()
-    return await validate_submission(gateway, run.project, body, has_stored_owner=True, new_params=changed)
+    return await validate_submission(
+        gateway, run.project, body, has_stored_owner=True, new_params=changed, earlier_params=earlier
+    )

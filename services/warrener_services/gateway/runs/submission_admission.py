@@ -6,13 +6,14 @@ import asyncio
 import pickle
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 
 from warrener.api.runs import SubmitResponse
 from warrener.broker.base import MAX_PRIORITY
 from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, OverloadedError
+from warrener.formats.json_utils import Json
 from warrener.model.ids import RUN_ID_RESOLUTION
 from warrener.scheduling.limits import check_limit_uses
 from warrener_services.control_plane.configuration.active_policy import ActiveSchedulingPolicy, describe_max_priority
@@ -244,11 +245,12 @@ async def validate_submission(
     *,
     has_stored_owner: bool = False,
     new_params: Collection[str] | None = None,
+    earlier_params: Mapping[str, Json] | None = None,
 ) -> ValidatedSubmission:
     """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
 
     With `has_stored_owner`, the owner in `body` is that of an existing run or deployment, and is not checked. For
-    `new_params`, see `parse_submission`.
+    `new_params` and `earlier_params`, see `parse_submission`.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -263,7 +265,7 @@ async def validate_submission(
     first_call_at = gateway.submission_writer.get_next_call_time(now)
     run_check = partial(
         parse_submission, body, now, shards, project, files,
-        caller=caller, new_params=new_params, first_call_at=first_call_at,
+        caller=caller, new_params=new_params, earlier_params=earlier_params, first_call_at=first_call_at,
     )  # fmt: skip
     submission = None
     # With YAML anchors, a short text can expand into a very large document.

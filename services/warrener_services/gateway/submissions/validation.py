@@ -98,12 +98,13 @@ SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequ
 
 def parse_submission(
     body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller,
-    new_params: Collection[str] | None = None, first_call_at: datetime | None = None,
+    new_params: Collection[str] | None = None, earlier_params: Mapping[str, Any] | None = None,
+    first_call_at: datetime | None = None,
 ) -> ValidatedSubmission:  # fmt: skip
     """Parse and validate a submission. `project` is the default project for its runs.
 
-    `new_params` names the parameters that have not been accepted before, unless those are all. For `first_call_at`, see
-    `SubmissionPlanner`.
+    `new_params` names the parameters that have not been accepted before, unless those are all. `earlier_params` has the
+    values of the run that they change. For `first_call_at`, see `SubmissionPlanner`.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -127,7 +128,8 @@ def parse_submission(
         request = RunSubmission.model_construct(**fields)
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
-            request = request.model_copy(update={"params": planner.read_params(request.params, new_params)})
+            params = planner.read_params(request.params, new_params, earlier_params)
+            request = request.model_copy(update={"params": params})
             row = planner.create_run(
                 owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
             )

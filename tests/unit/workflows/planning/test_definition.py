@@ -508,7 +508,7 @@ def test_parameter_defaults_are_filled_in():
 def test_all_invalid_parameters_are_reported_together():
     assert param_problems({"yaer": 1, "year": "2013", "rate": True}) == (
         "params.yaer: the workflow has no such parameter; did you mean 'year'?",
-        "params.year: expected a whole number, got the text '2013'",
+        "params.year: expected a number, got the text '2013'",
         "params.rate: expected a number, got true",
         "params.name: this parameter is required, and none was given",
     )
