@@ -34,12 +34,12 @@ from warrener.fs.module_names import FunctionNode, is_main_block
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.code_versions import CodeVersion
-from warrener.packaging.credentials import may_hold_credentials
+from warrener.packaging.credentials import PRIVATE_MODE, CredentialFinder, Suspicion, suggests_credentials
 from warrener.packaging.data_references import DataFile
 from warrener.packaging.module_fingerprints import ModuleFingerprints, was_packaged_by_0_3
 from warrener.packaging.reachability import build_graph
-from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
-from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
+from warrener.packaging.source_trees import IGNORE_FILE, OWN_FILES, is_ignored, list_tree_files, select_git_ignored
+from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
 from warrener.sdk.caller.imported_files import MAX_DATA_FILE_BYTES, OWN_PACKAGES, read_file
 from warrener.sdk.code_references import reduce_code
@@ -54,7 +54,17 @@ from warrener.sdk.watching.packaged_files import DATA_MARKER_FILE, EARLIER_MARKE
 
 Function = Callable[..., Any]
 
-_TOOL_FILES = (".git*", ".keep", ".DS_Store", ".ipynb_checkpoints", IGNORE_FILE, ".*.sw?", "*.pyc", "*.ipynb")
+_TOOL_FILES = (
+    ".git*",
+    ".keep",
+    ".DS_Store",
+    ".ipynb_checkpoints",
+    ".*.sw?",
+    "*.pyc",
+    "*.ipynb",
+    IGNORE_FILE,
+    *OWN_FILES,
+)
 """Files and directories in a package that belong to the user's tools, and not to the package."""
 
 
@@ -98,19 +108,27 @@ class FunctionPackage:
             found = {name: path for name, path in _iter_package_files(version, directory) if name not in paths}
             sources = found | {name: module.path for name, module in paths.items()}
             self._origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
-            data = [name for name in found if name.endswith(".py") or not is_ignored(directory, self._origins[name])]
-            reasons = {name: _find_reason_to_omit(name, found[name], version) for name in data}
+            suspicions = _find_credentials(sources, directory, entry)
+            ignorable = (name for name in found if name in suspicions or not name.endswith(".py"))
+            ignored = {name for name in ignorable if is_ignored(directory, self._origins[name])}
+            data = [name for name in found if name not in ignored]
+            reasons = {name: _find_reason_to_omit(name, found[name], version, suspicions.get(name)) for name in data}
             small = {name for name, path in found.items() if version.is_kept(path) or _can_be_packaged(name, path)}
             needed = (name for name in small if reasons.get(name) == "" or was_packaged_by_0_3(name))
             contents = {name: version.read(found[name]) for name in sorted(needed)}
         except OSError as error:
             raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
         self._left_out = {self._origins[name]: reason for name, reason in reasons.items() if reason}
+        self._credentials = {
+            self._origins[name]: _describe_private_module(name, is_imported=name in paths)
+            for name in suspicions
+            if name.endswith(".py") and name not in ignored
+        }
         files = {name: contents[name] for name in data if not reasons[name]}
         self._data = {
             name: DataFile(str(found[name]), self._origins[name], files.get(name))
             for name in data
-            if name in files or name not in small
+            if name in files or name not in small or suspicions.get(name) == PRIVATE_MODE
         }
         self._trees = {name: parse_source(module.source) for name, module in modules.items()}
         self._fingerprints = ModuleFingerprints(modules, self._trees, files)
@@ -172,7 +190,7 @@ class FunctionPackage:
             catalog["top_level"] = self._earlier_fingerprints.for_top_levels()
         files[CATALOG_FILE] = json.dumps(catalog, sort_keys=True).encode()
         upload = Upload.from_contents(files, python=f"{get_host_name()}:{python}")
-        return replace(upload, left_out=self._left_out)
+        return replace(upload, left_out=self._left_out, credentials=self._credentials)
 
     def build_graph(self) -> dict[str, Json]:
         """Return the fields of the package's `CodeGraph`."""
@@ -289,13 +307,31 @@ def _can_be_packaged(name: str, path: Path) -> bool:
     return name.endswith(".py") or (is_regular and path.stat().st_size <= MAX_DATA_FILE_BYTES)
 
 
-def _find_reason_to_omit(name: str, path: Path, version: CodeVersion) -> str:
+def _find_credentials(sources: Mapping[str, Path], directory: Path, entry: Path | None) -> dict[str, Suspicion]:
+    """Return the files of a package that may hold credentials. The user has asked to send the workflow's own file."""
+    finder = CredentialFinder(directory)
+    own = None if entry is None else entry.resolve()
+    found = {}
+    for name, path in sources.items():
+        real = path.resolve()
+        inner = name.partition("/")[2] or name  # A package may have any name.
+        if real != own and (suspicion := finder.examine(inner, real)):
+            found[name] = suspicion
+    return found
+
+
+def _describe_private_module(name: str, *, is_imported: bool) -> Suspicion:
+    """Return why a module stops an upload. Every local run keeps its code, so there the mode alone is not enough."""
+    reason = f"is imported, so it cannot be left out, but {PRIVATE_MODE.reason}" if is_imported else PRIVATE_MODE.reason
+    return Suspicion(reason, is_strong=suggests_credentials(name))
+
+
+def _find_reason_to_omit(name: str, path: Path, version: CodeVersion, suspicion: Suspicion | None) -> str:
     """Return why a file of a Python package cannot be packaged unasked, as the rest of a sentence, or nothing."""
-    inner = name.partition("/")[2]
     if name.endswith(".py"):
         return ""
-    if may_hold_credentials(inner):
-        return CREDENTIALS_REASON
+    if suspicion:
+        return suspicion.reason
     if "/." in name:
         return "is a hidden file in a Python package"
     if version.is_kept(path) and not path.is_symlink():

@@ -123,10 +123,12 @@ def _run_git(directory: Path, *args: str) -> str:
 IGNORE_FILE = ".warrenerignore"
 
 _MAX_IGNORE_BYTES = 64 * 1024
+OWN_FILES = (".warrener", "warrener.toml")
+"""The names of Warrener's own files, which are never sent."""
 _ALWAYS_EXCLUDED = (
     ".git",
     ".hg",
-    ".warrener",
+    *OWN_FILES,
     PARAM_FILES_DIR,
     "__pycache__",
     ".*_cache",

@@ -4,7 +4,7 @@ An upload is a manifest with the contents that it lists. It can combine three th
 a whole directory or commit that the user has named, and the files that the workflow reads from its own directory.
 
 A file that may hold credentials is never sent or left out on a guess. It stops the upload until the workflow's `inputs`
-name it, or an ignore file excludes it.
+name it, or an ignore file excludes it. A name that merely suggests credentials stops only an upload to another machine.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from warrener.files.manifest import (
 )
 from warrener.files.patterns import is_selected, iter_parents
 from warrener.formats.json_utils import Json
-from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
-from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
+from warrener.packaging.credentials import CredentialFinder, Suspicion, is_git_config, strip_git_credentials
+from warrener.packaging.source_trees import IGNORE_FILE, OWN_FILES, is_ignored, list_tree_files
 
 if TYPE_CHECKING:
     from warrener.workflows.planning.definition import WorkflowDefinition
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 _FIXED_MTIME_NS = 946_684_800 * 10**9
 """The time of files that have none of their own. It is in 2000, because some archive formats reject 1970."""
 _MAX_NAMED_FILES = 5
-CREDENTIALS_REASON = "may hold credentials"
 
 
 @dataclass(frozen=True, eq=False)
@@ -54,7 +53,7 @@ class Upload:
     """The contents that are in memory, by digest."""
     are_variables_stored: bool = field(default=False, kw_only=True)
     """Whether the server's store has the `variables` already, so that they are not sent."""
-    credentials: frozenset[str] = field(default=frozenset(), kw_only=True)
+    credentials: Mapping[str, Suspicion] = field(default_factory=dict, kw_only=True)
     """The files of the manifest that may hold credentials, and that the user has not asked to send."""
     left_out: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     """Why a Python package lacks some of its files, by their paths in the workflow's directory."""
@@ -74,19 +73,21 @@ class Upload:
         contents = {digests[name]: content for name, content in files.items()}
         return cls(Manifest(entries if python else _add_directories(entries)), contents, python=python)
 
-    def check_files(self, *, is_local: bool) -> None:
+    def check_files(self, *, is_local: bool, is_embedded: bool = False) -> None:
         """Raise `InvalidRequestError` if the user has yet to decide about a file.
 
-        With `is_local`, the jobs find the files that are `left_out` in the workflow's directory.
+        Args:
+            is_local: Whether the server is the user's own on this machine, so that nothing leaves it.
+            is_embedded: Whether the jobs find the files that are `left_out` in the workflow's directory.
         """
-        reasons = dict.fromkeys(self.credentials, CREDENTIALS_REASON) | ({} if is_local else {**self.left_out})
+        reasons = {path: found.reason for path, found in self.credentials.items() if found.is_strong or not is_local}
+        if not is_embedded:
+            reasons.update(self.left_out)
         if reasons:
-            named = [f"{path} {reasons[path]}" for path in sorted(reasons)[:_MAX_NAMED_FILES]]
-            named += [f"and {len(reasons) - len(named):,} more"] if len(reasons) > len(named) else []
             raise InvalidRequestError(
-                f"nothing was uploaded: {'; '.join(named)}. To leave such a file out, list it in {IGNORE_FILE} in the "
-                "workflow's directory. To send it, name the file itself in inputs; every job of the project can then "
-                "read it, so pass passwords as secrets instead"
+                f"nothing was uploaded: {format_reasons(reasons)}. To leave such a file out, list it in {IGNORE_FILE} "
+                "in the workflow's directory. To send it, name the file itself in inputs; every job of the project can "
+                "then read it, so pass passwords as secrets instead"
             )
 
     @cached_property
@@ -120,6 +121,14 @@ class Upload:
         return {entry.path.removeprefix(f"{FUNCTIONS_DIR}/"): self.contents[entry.digest] for entry in files}
 
 
+def format_reasons(reasons: Mapping[str, str]) -> str:
+    """Return the first of some paths, each followed by the reason why it stops an upload."""
+    named = [f"{path} {reasons[path]}" for path in sorted(reasons)[:_MAX_NAMED_FILES]]
+    if len(reasons) > len(named):
+        named.append(f"and {len(reasons) - len(named):,} more")
+    return "; ".join(named)
+
+
 def get_digest_cache() -> DigestCache:
     """Return the digests that this user's commands remember, so that they read an unchanged file only once."""
     return DigestCache(Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "warrener", "digests"))  # noqa: PTH111
@@ -140,7 +149,8 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
     directory = Path(os.path.realpath(directory))
     entries = list[Entry]()
     contents = dict[str, bytes]()
-    credentials = set[str]()
+    credentials = dict[str, Suspicion]()
+    finder = CredentialFinder(directory)
     try:
         names = {*list_tree_files(directory)}
         for name in sorted(names):
@@ -154,8 +164,8 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
                     f"{name} is neither a file nor a link to another uploaded file; exclude it in {IGNORE_FILE}"
                 )
             mode = real.stat().st_mode
-            if may_hold_credentials(name) or may_hold_credentials(str(real.relative_to(directory))):
-                credentials.add(name)
+            if suspicion := finder.examine(name, real):
+                credentials[name] = suspicion
             if commit or is_git_config(name):
                 content = strip_git_credentials(real.read_bytes()) if is_git_config(name) else real.read_bytes()
                 digest = hashlib.sha256(content).hexdigest()
@@ -170,9 +180,7 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
         raise InvalidRequestError(
             f"{commit or directory} has no files to upload; specify the directory that contains the jobs' code"
         )
-    return Upload(
-        Manifest(_add_directories(_add_digests(entries))), contents, commit, credentials=frozenset(credentials)
-    )
+    return Upload(Manifest(_add_directories(_add_digests(entries))), contents, commit, credentials=credentials)
 
 
 def admit_declared_files(
@@ -184,7 +192,8 @@ def admit_declared_files(
     declared = list_declared_files(definition, param_sets, upload.modules)
     provided = declared.union(upload.paths)
     left_out = {path: reason for path, reason in upload.left_out.items() if path not in provided}
-    return replace(upload, credentials=upload.credentials - declared, left_out=left_out)
+    credentials = {path: suspicion for path, suspicion in upload.credentials.items() if path not in declared}
+    return replace(upload, credentials=credentials, left_out=left_out)
 
 
 def list_declared_files(
@@ -222,7 +231,7 @@ def replace_directory(
     contents = dict(base.contents)
     needed = list_needed_sources(definition, param_sets, base.modules)
     sources = Manifest(_add_digests(_strip_git_configs(needed, contents)))
-    credentials = base.credentials.union(entry.path for entry in needed if _may_hold_credentials(entry))
+    credentials = {**base.credentials, **_find_credentials(needed, directory)}
     if not (sources or base.paths or definition.definition.get("publish") or list_directory_uses(definition)):
         return definition.definition, upload
     source = base.source or ("--dir" if base.paths else "")
@@ -276,16 +285,26 @@ def list_needed_sources(
             advice = "use a path inside it without `..`, which may be a symbolic link"
             raise InvalidWorkflowError([f"a task reads {path}, but the workers cannot read {directory}; {advice}"])
         found[path] = entry._replace(path=path, mtime_ns=entry.mtime_ns if entry.kind == "file" else _FIXED_MTIME_NS)
-    credentials = [path for path, entry in found.items() if _may_hold_credentials(entry)]
-    if ignored := {path for path in credentials if is_ignored(Path(directory), path)}:
-        ignored -= list_declared_files(definition, param_sets, modules or {})
-    return [entry for path, entry in found.items() if path not in ignored]
+    own = {*filter(_is_own_file, found)}
+    ignored = {path for path in _find_credentials(found.values(), directory) if is_ignored(Path(directory), path)}
+    if own or ignored:
+        declared = list_declared_files(definition, param_sets, modules or {})
+        ignored -= declared
+        for path in sorted(filter(_is_own_file, declared)):
+            problem = f"a task reads {path}, but Warrener's own files are never uploaded; copy it to another name"
+            raise InvalidWorkflowError([problem])
+    return [entry for path, entry in found.items() if path not in ignored and path not in own]
 
 
-def _may_hold_credentials(entry: Entry) -> bool:
-    """Return whether a source may hold credentials, also if a link gives it another name."""
-    target = entry.path if entry.source.endswith(f"/{entry.path}") else "/".join(entry.source.split("/")[-2:])
-    return entry.kind == "file" and any(map(may_hold_credentials, {entry.path, target or entry.path}))
+def _is_own_file(path: str) -> bool:
+    return any(part in OWN_FILES for part in path.split("/"))
+
+
+def _find_credentials(sources: Iterable[Entry], directory: str) -> dict[str, Suspicion]:
+    finder = CredentialFinder(Path(directory))
+    files = (entry for entry in sources if entry.kind == "file")
+    found = {entry.path: finder.examine(entry.path, Path(directory, entry.source or entry.path)) for entry in files}
+    return {path: suspicion for path, suspicion in found.items() if suspicion}
 
 
 def _strip_git_configs(entries: Iterable[Entry], contents: dict[str, bytes]) -> Iterator[Entry]:

@@ -15,6 +15,7 @@ from types import ModuleType
 import pytest
 
 from warrener.core.errors import InvalidRequestError
+from warrener.fs.permissions import FilePermissions, use_permissions
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.uploads import Upload
 from warrener.sdk.caller.imported_files import MAX_DATA_FILE_BYTES, watch_imports
@@ -137,12 +138,39 @@ def test_file_that_a_package_lacks_stops_an_upload_until_it_is_ignored(load: Loa
     (tmp_path / "src/lab/b.key").touch()
     package = build(module)
     assert {"lab/secretome.csv", "lab/a.bin", "lab/b.key"} & {*package.modules} == {"lab/secretome.csv"}
-    package.check_files(is_local=True)
+    package.check_files(is_local=True, is_embedded=True)
     (tmp_path / ".warrenerignore").write_text("\n".join({*package.left_out} - {"src/lab/a.bin", "src/lab/b.key"}))
     with pytest.raises(InvalidRequestError, match=r"a\.bin is larger than the 4 MiB.*b\.key may hold credentials"):
         build(module).check_files(is_local=False)
     (tmp_path / ".warrenerignore").write_text("\n".join(package.left_out))
     build(module).check_files(is_local=False)
+
+
+def test_private_files_of_a_package_may_hold_credentials(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    for name in ("secrets.py", "login.json"):
+        (tmp_path / "src/lab" / name).write_text("'hush'")
+        (tmp_path / "src/lab" / name).chmod(0o600)
+    (tmp_path / "src/lab/maths.py").chmod(0o644)
+    with use_permissions(FilePermissions(0o022)):
+        with pytest.raises(InvalidRequestError, match=r"uploaded: src/lab/secrets\.py may hold credentials, because"):
+            build(module).check_files(is_local=True, is_embedded=True)
+        (tmp_path / ".warrenerignore").write_text("secrets.py\n")
+        package = build(module)
+    package.check_files(is_local=True, is_embedded=True)
+    assert "src/lab/login.json" in package.left_out
+    assert {"lab/secrets.py", "lab/login.json"} & {*package.modules} == set()
+
+
+def test_private_module_that_is_imported_stops_an_upload_to_another_machine(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    (tmp_path / "src/lab/__init__.py").chmod(0o644)
+    (tmp_path / "src/lab/maths.py").chmod(0o600)
+    with use_permissions(FilePermissions(0o022)):
+        package = build(module)
+    package.check_files(is_local=True, is_embedded=True)
+    with pytest.raises(InvalidRequestError, match=r"src/lab/maths\.py is imported, so it cannot be left out"):
+        package.check_files(is_local=False)
 
 
 def test_package_keeps_the_imported_version_after_a_pull(load: Loader, tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import subprocess
@@ -12,6 +13,7 @@ import pytest
 
 from warrener.client.endpoints.uploads import prepare_attachments
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.fs.permissions import FilePermissions, use_permissions
 from warrener.packaging.uploads import (
     Upload,
     admit_declared_files,
@@ -197,3 +199,69 @@ def test_git_settings_are_uploaded_without_credentials(tmp_path: Path, name: str
         b"[http]\n\t\n[credential]\n\t\n"
     )
     assert find_changed_source([], upload.manifest, tmp_path) is None
+
+
+@pytest.mark.parametrize("name", ["service-account.json", "kaggle.json", ".cdsapirc", "conf/secrets.yaml", "token"])
+def test_usual_name_of_credentials_also_stops_a_local_upload(tmp_path: Path, name: str) -> None:
+    with pytest.raises(InvalidRequestError, match=f"{name} may hold credentials"):
+        read_directory(create_files(tmp_path, name)).check_files(is_local=True)
+
+
+@pytest.mark.parametrize("name", ["token/vocab.txt", "password_strength.csv"])
+def test_name_that_suggests_credentials_stops_only_an_upload_to_another_machine(tmp_path: Path, name: str) -> None:
+    upload = read_directory(create_files(tmp_path, name))
+    upload.check_files(is_local=True)
+    with pytest.raises(InvalidRequestError, match=f"{name} may hold credentials"):
+        upload.check_files(is_local=False)
+
+
+@pytest.mark.parametrize(
+    ("umask", "modes", "expected"),
+    [
+        (0o022, {"a.py": 0o600, "b": 0o600, "c": 0o644}, ["a.py", "b"]),
+        (0o027, {"a": 0o600, "b": 0o640, "c": 0o644}, ["a"]),
+        (0o077, {"a": 0o600, "c": 0o644}, []),
+        (0o022, {"data/a": 0o600, "data/b": 0o600, "c": 0o644}, []),
+        (0o022, {"keys/deploy": 0o600, "c": 0o644}, ["keys/deploy"]),
+        (0o022, {"a": 0o600}, []),
+    ],
+)
+def test_file_that_is_more_private_than_its_neighbours_may_hold_credentials(
+    tmp_path: Path, umask: int, modes: dict[str, int], expected: list[str]
+) -> None:
+    create_files(tmp_path, *modes)
+    for name, mode in modes.items():
+        (tmp_path / name).chmod(mode)
+    with use_permissions(FilePermissions(umask)):
+        assert sorted(read_directory(tmp_path).credentials) == expected
+
+
+def test_private_file_is_sent_if_inputs_name_it_and_left_out_if_it_is_ignored(tmp_path: Path) -> None:
+    create_files(tmp_path, "tool/a", "tool/b", "tool/c")
+    for name, mode in {"a": 0o600, "b": 0o600, "c": 0o644}.items():
+        (tmp_path / "tool" / name).chmod(mode)
+    task = {"shell": "true", "inputs": ["tool/", "tool/a"]}
+    with use_permissions(FilePermissions(0o022)):
+        with pytest.raises(InvalidRequestError, match="uploaded: tool/b may hold credentials, because it is more"):
+            prepare(tmp_path, task)
+        (tmp_path / ".warrenerignore").write_text("b\n")
+        assert sorted(prepare(tmp_path, task).paths) == ["tool/a", "tool/c"]
+
+
+def test_published_result_may_be_private(tmp_path: Path) -> None:
+    create_files(tmp_path, "results/model", "results/plot")
+    (tmp_path / "results/model").chmod(0o600)
+    (tmp_path / "results/plot").chmod(0o644)
+    record = f".warrener/delivered/{hashlib.sha256(b'results').hexdigest()[:16]}.json"
+    (create_files(tmp_path, record) / record).write_text('{"model": [[], {}]}')
+    with use_permissions(FilePermissions(0o022)):
+        assert read_directory(tmp_path).credentials == {}
+
+
+def test_own_files_are_never_sent(tmp_path: Path) -> None:
+    create_files(tmp_path, "warrener.toml", "tool/warrener.toml", "tool/.warrener/db", "tool/a")
+    upload = read_directory(tmp_path)
+    upload.check_files(is_local=False)
+    assert upload.paths == prepare(tmp_path, {"shell": "cat warrener.toml", "inputs": "tool/"}).paths == ["tool/a"]
+    with pytest.raises(InvalidWorkflowError, match=r"reads warrener\.toml, but Warrener's own files are never"):
+        prepare(tmp_path, {"shell": "true", "inputs": "warrener.toml"})

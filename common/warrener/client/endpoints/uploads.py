@@ -162,7 +162,7 @@ class UploadApi(InPlaceApi):
             upload = await self._connection.run_blocking(
                 partial(admit_declared_files, upload, workflow.definition, param_sets)
             )
-            upload.check_files(is_local=self._connection.is_embedded)
+            upload.check_files(is_local=self._connection.is_local, is_embedded=self._connection.is_embedded)
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
         definition = add_value_types(definition, workflow.value_types)
@@ -219,7 +219,7 @@ class UploadApi(InPlaceApi):
                 listed.
             ConflictError: If the files exceed the project's quota.
         """
-        upload.check_files(is_local=self._connection.is_embedded)
+        upload.check_files(is_local=self._connection.is_local, is_embedded=self._connection.is_embedded)
         stored = {*upload.manifest.select(VARIABLES_DIR)} if upload.are_variables_stored else set()
         files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file" and entry not in stored}
         listing = Entry("the list of files", "file", size_bytes=len(upload.manifest_bytes), digest=upload.digest)

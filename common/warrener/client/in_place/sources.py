@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from warrener.client.in_place.tree import ENVIRONMENT_MARKERS, OWN_NAMES, TEMPORARY_SUFFIX, is_transferable
 from warrener.core.errors import InvalidRequestError
-from warrener.files.workspace import format_names
-from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
+from warrener.packaging.credentials import USUAL_NAME, CredentialFinder, Suspicion, is_git_config, strip_git_credentials
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files, select_git_ignored
+from warrener.packaging.uploads import format_reasons
 
 _MAX_PATHS_PER_GIT_CALL = 200
 
@@ -43,26 +43,26 @@ def list_deleted(project: Path, names: Iterable[str]) -> list[str]:
     return [name for name in gone if name not in ignored]
 
 
-def list_credentials(project: Path, names: Iterable[str]) -> list[str]:
-    """Return those of some files that may hold credentials, also if a link gives them another name."""
+def find_credentials(project: Path, names: Iterable[str]) -> dict[str, Suspicion]:
+    """Return those of some files that may hold credentials, each with the reason."""
+    finder = CredentialFinder(project)
+    found = {}
+    for name in names:
+        config = (project / name).read_bytes() if is_git_config(name) else b""
+        if strip_git_credentials(config) != config:
+            found[name] = USUAL_NAME
+        elif suspicion := finder.examine(name, (project / name).resolve()):
+            found[name] = suspicion
+    return found
 
-    def has_git_credentials(name: str) -> bool:
-        content = (project / name).read_bytes() if is_git_config(name) else b""
-        return strip_git_credentials(content) != content
 
-    return [
-        name
-        for name in names
-        if may_hold_credentials(name) or may_hold_credentials(_find_target(project, name)) or has_git_credentials(name)
-    ]
-
-
-def reject_credentials(project: Path, names: Collection[str]) -> None:
+def reject_credentials(project: Path, found: Mapping[str, Suspicion]) -> None:
     """Raise `InvalidRequestError` if there are files about which the user has yet to decide."""
-    if names:
+    if found:
+        reasons = {path: suspicion.reason for path, suspicion in found.items()}
         raise InvalidRequestError(
-            f"nothing was sent: {format_names(sorted(names))} may hold credentials. To leave such a file out, list it "
-            f"in {project / IGNORE_FILE}. To send it, name the file itself in inputs"
+            f"nothing was sent: {format_reasons(reasons)}. To leave such a file out, list it in "
+            f"{project / IGNORE_FILE}. To send it, name the file itself in inputs"
         )
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from warrener.client.in_place.channel import PeerError, RemoteTree, describe_os_error
 from warrener.client.in_place.comparison import ABSENT, Change, Plan, Side, choose_times, compare
 from warrener.client.in_place.record import TransferRecord, has_record, open_record
-from warrener.client.in_place.sources import list_credentials, list_deleted, list_project_files, reject_credentials
+from warrener.client.in_place.sources import find_credentials, list_deleted, list_project_files, reject_credentials
 from warrener.client.in_place.tree import FileState, ProjectTree, WriteRequest
 from warrener.client.remote.protocol import FILES_SERVICE
 from warrener.client.transfer_progress import ProgressMessages, TransferProgress
@@ -88,8 +88,9 @@ class Synchronization:
         paths = [*(here.keys() - unchanged), *deleted, *unchanged.intersection(self._remote.list_absent(unchanged))]
         self._compare(paths, here, there, Side.REMOTE, "nothing was sent")
         sent = [change.path for change in self._plan.changes if change.side is Side.REMOTE and change.new != ABSENT]
-        if credentials := list_credentials(project, sent):
-            reject_credentials(project, {*credentials}.difference(list_declared()))
+        if credentials := find_credentials(project, sent):
+            declared = {*list_declared()}
+            reject_credentials(project, {name: found for name, found in credentials.items() if name not in declared})
         if self._plan.kept:
             self._notify(
                 f"Not sent again, because it was deleted on {self._host}: {format_names(self._plan.kept)}. To send "

@@ -23,10 +23,11 @@ from warrener.files.patterns import iter_parents
 from warrener.fs.locks import lock_if_supported, try_lock
 from warrener.fs.permissions import restrict_mode
 from warrener.fs.safe_io import open_directory, open_regular_fd, write_atomically
+from warrener.packaging.source_trees import OWN_FILES
 from warrener.packaging.uploads import get_digest_cache
 
 TEMPORARY_SUFFIX = ".warrener-new"
-OWN_NAMES = (".git", ".hg", STATE_DIR_NAME, ".snakemake", ".pixi", "warrener.toml")
+OWN_NAMES = (".git", ".hg", ".snakemake", ".pixi", *OWN_FILES)
 """The names that belong to one side, and are never transferred."""
 ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
 """A directory with one of these is a virtual environment, which is never transferred either."""
