@@ -17,8 +17,6 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from warrener_parameters import NumberedCell, ParameterError, inject_parameters  # type: ignore[import-not-found]
-
 _PACKAGES = ("nbclient", "ipykernel")
 _OWN_DIR = str(Path(__file__).absolute().parent)
 _PREAMBLE_TAG = "snakemake-job-properties"
@@ -83,6 +81,16 @@ def _read_notebook(path: str) -> Any:
     return nbformat.v4.upgrade(notebook)
 
 
+def _list_cells(path: str, notebook: Any, params: dict[str, Any] | list[Any]) -> Any:
+    """Return the cells to execute, each after its number in the user's file."""
+    parameters = __import__("warrener_parameters")
+    cells = [parameters.NumberedCell(number, cell) for number, cell in enumerate(notebook.cells, 1)]
+    try:
+        return parameters.inject_parameters([one for one in cells if not one.has_tag(_PREAMBLE_TAG)], params)
+    except parameters.ParameterError as error:
+        raise _NotebookError(f"{path} was not executed: {error}") from None
+
+
 class _Execution:
     """One execution of a notebook."""
 
@@ -91,11 +99,7 @@ class _Execution:
         self._copy_path = copy_path
         self._interpreter = interpreter
         self._notebook = _read_notebook(path)
-        cells = [NumberedCell(number, cell) for number, cell in enumerate(self._notebook.cells, 1)]
-        try:
-            cells = inject_parameters([one for one in cells if not one.has_tag(_PREAMBLE_TAG)], params)
-        except ParameterError as error:
-            raise _NotebookError(f"{path} was not executed: {error}") from None
+        cells = _list_cells(path, self._notebook, params)
         self._notebook.cells = [cell for _, cell in cells]
         self._cell_numbers = [number for number, _ in cells]
         self._cell_index = 0

@@ -49,15 +49,15 @@ def inject_parameters(cells: Sequence[NumberedCell], params: dict[str, Any] | li
     Raises:
         ParameterError: If a value would be lost.
     """
-    kept = [one for one in cells if not one.has_tag(_INJECTED_TAG)]
-    executed = [one for one in kept if one.cell.cell_type == "code" and not one.has_tag("skip-execution")]
+    current = [one for one in cells if not one.has_tag(_INJECTED_TAG)]
+    executed = [one for one in current if one.cell.cell_type == "code" and not one.has_tag("skip-execution")]
     tagged = next((one for one in executed if one.has_tag(_PARAMETERS_TAG)), None)
     values = _choose_values(executed, tagged, params) if params else {}
     if not values:
         _reject_old_values(cells)
-        return kept
-    position = 0 if tagged is None else kept.index(tagged) + 1
-    return [*kept[:position], NumberedCell(0, _build_cell(values)), *kept[position:]]
+        return current
+    position = 0 if tagged is None else current.index(tagged) + 1
+    return [*current[:position], NumberedCell(0, _build_cell(values)), *current[position:]]
 
 
 def _choose_values(
