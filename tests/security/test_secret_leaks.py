@@ -21,7 +21,7 @@ def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str
     (tmp_path / ".warrenerignore").write_text("private")
     (tmp_path / "copy").symlink_to(".warrenerignore")
     upload = read_directory(tmp_path)
-    assert {*upload.paths} - upload.credentials == {".warrenerignore", "copy"}
+    assert {*upload.paths} - {*upload.credentials} == {".warrenerignore", "copy"}
     (tmp_path / "logo.png").symlink_to(secret)
     with pytest.raises(InvalidRequestError, match=r"logo\.png"):
         read_directory(tmp_path).check_files(is_local=False)

@@ -128,7 +128,7 @@ class FunctionPackage:
         self._data = {
             name: DataFile(str(found[name]), self._origins[name], files.get(name))
             for name in data
-            if name in files or name not in small or suspicions.get(name) == PRIVATE_MODE
+            if name in files or name not in small
         }
         self._trees = {name: parse_source(module.source) for name, module in modules.items()}
         self._fingerprints = ModuleFingerprints(modules, self._trees, files)
