@@ -13,11 +13,13 @@ from typing import NamedTuple
 from warrener.fs.python_imports import parse_source
 
 NOTEBOOK_SUFFIX = ".ipynb"
+SHELL_FUNCTION = "_notebook_shell"
 _SKIPPED_TAGS = frozenset({"skip-execution", "snakemake-job-properties", "injected-parameters"})
 """The tags of the cells that a job does not execute; see `warrener_notebook.py`."""
 _TIMING_PATTERN = re.compile(r"^([ \t]*)%time[ \t]+", re.MULTILINE)
-_MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w,][\w, ]*=[ \t]*)?[%!](?=[%!./\w]| +[./a-z])(.*)", re.MULTILINE)
+_MAGIC_PATTERN = re.compile(r"^([ \t]*)(?:[\w,][\w, ]*=[ \t]*)?([%!](?=[%!./\w]| +[./a-z]).*)", re.MULTILINE)
 _FOREIGN_CELL_PATTERN = re.compile(r"\s*%%(?!time|capture|prun)")
+_SHELL_PATTERN = re.compile(r"\s*(?:!+|%%(?:bash|sh)\b|%(?:s[cx]|system)\b|%(?=(?:cat|cp|ls|mkdir|mv|pip|rm|rmdir)\b))")
 _WORD_PATTERN = re.compile(r"""[^\s"'(),;<>|=]+""")
 
 
@@ -40,9 +42,12 @@ def hash_notebook_code(content: bytes) -> str:
 def to_python_source(content: bytes) -> bytes:
     """Return the code of a notebook as one module, in which to search for imports and paths. It is not meant to run.
 
-    IPython's own commands, such as `%run setup.py` and `!wc data.csv`, become tuples of their words.
+    A shell command, such as `!wc data.csv`, becomes a call of `os.system`. IPython's other commands, such as
+    `%run setup.py`, become tuples of their words.
     """
-    return "\n".join(_to_python(cell.source) for cell in _list_code_cells(content) or ()).encode(errors="replace")
+    code = "\n".join(_to_python(cell.source) for cell in _list_code_cells(content) or ())
+    header = f"from os import system as {SHELL_FUNCTION}\n" if SHELL_FUNCTION in code else ""
+    return (header + code).encode(errors="replace")
 
 
 def _list_code_cells(content: bytes) -> list[_Cell] | None:
@@ -63,9 +68,11 @@ def _to_python(source: str) -> str:
     if parse_source(source.encode(errors="replace")).body:
         return source
     if _FOREIGN_CELL_PATTERN.match(source):
-        return _format_words(source)
-    return _MAGIC_PATTERN.sub(lambda found: found[1] + _format_words(found[2]), _TIMING_PATTERN.sub(r"\1", source))
+        return _format_command(source)
+    return _MAGIC_PATTERN.sub(lambda found: found[1] + _format_command(found[2]), _TIMING_PATTERN.sub(r"\1", source))
 
 
-def _format_words(command: str) -> str:
+def _format_command(command: str) -> str:
+    if start := _SHELL_PATTERN.match(command):
+        return f"{SHELL_FUNCTION}({command[start.end() :]!r})"
     return repr(tuple(_WORD_PATTERN.findall(command)))

@@ -56,8 +56,8 @@ class CommandWord(NamedTuple):
 
 BACKGROUND_WORD = CommandWord("&", is_fragment=True, use="syntax")
 """Says that a process may outlive the command that starts it."""
-NOTEBOOK_COMMAND_WORD = CommandWord("!", is_fragment=True, use="syntax")
-"""Says that a notebook runs a shell command."""
+IPYTHON_WORD = CommandWord("!", is_fragment=True, use="syntax")
+"""Says that a notebook runs a shell command, or calls IPython's `exit`."""
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:

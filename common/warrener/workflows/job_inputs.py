@@ -66,7 +66,7 @@ from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.workflows.command_words import (
     BACKGROUND_WORD,
-    NOTEBOOK_COMMAND_WORD,
+    IPYTHON_WORD,
     CommandWord,
     list_argument_words,
     list_command_words,
@@ -919,7 +919,7 @@ class InputResolver:
             self._script_outputs.update(uses.written)
         return [
             *([BACKGROUND_WORD] if any(">(" in text for text in uses.commands) else ()),
-            *([NOTEBOOK_COMMAND_WORD] if uses.commands and request.path.endswith(NOTEBOOK_SUFFIX) else ()),
+            *([IPYTHON_WORD] if uses.uses_ipython else ()),
             *(CommandWord(name, is_fragment=True, use="variable") for name in uses.variables),
             *(CommandWord(path, is_fragment=True, use="literal") for path in paths),
             *(CommandWord(path, is_fragment=True, use="module") for path in uses.modules),

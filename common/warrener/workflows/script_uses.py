@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.shell_and_paths import R_SUFFIXES
-from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
+from warrener.fs.notebooks import NOTEBOOK_SUFFIX, SHELL_FUNCTION, to_python_source
 from warrener.fs.python_imports import iter_imports, list_with_parents, parse_any_source
 from warrener.fs.python_projects import is_local_path
 from warrener.fs.safe_io import open_regular_file
@@ -29,6 +29,7 @@ from warrener.sdk.watching.path_marks import UNKNOWN
 from warrener.workflows.script_names import ScriptNames, Source, find_python_names, find_r_names
 
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
+_IPYTHON_PATTERN = re.compile(rf"{SHELL_FUNCTION}|get_ipython|(?<![\w.])(exit|quit)\b".encode())
 _INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
 _SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
 
@@ -72,6 +73,7 @@ class ScriptUses(NamedTuple):
         variables: The environment variables that it reads. A name may have `*`.
         commands: The command lines that it may start, or their words.
         is_open: Whether its search path has an unknown entry.
+        uses_ipython: Whether it is a notebook with shell commands, or with IPython's `exit`.
     """
 
     modules: Sequence[str] = ()
@@ -81,6 +83,7 @@ class ScriptUses(NamedTuple):
     variables: Sequence[str] = ()
     commands: Iterable[str] = ()
     is_open: bool = False
+    uses_ipython: bool = False
 
 
 def list_import_roots(script: str) -> list[str]:
@@ -113,8 +116,9 @@ class ScriptScanner:
         source = self._read(script) if request.code is None else request.code.encode(errors="replace")
         if script.endswith(R_SUFFIXES):
             return self._to_uses(script, find_r_names(script, source.decode(errors="replace")))
-        if script.endswith(NOTEBOOK_SUFFIX):
+        if is_notebook := script.endswith(NOTEBOOK_SUFFIX):
             source = to_python_source(source)
+        uses_ipython = is_notebook and _IPYTHON_PATTERN.search(source) is not None
         found = {script: Source("__main__", script, source)}
         names = find_python_names(found[script])
         own = [posixpath.dirname(script) or ".", "."]
@@ -145,7 +149,10 @@ class ScriptScanner:
                 scanned = len(found)
                 names = find_python_names(*found.values())
             else:
-                return self._to_uses(script, names)._replace(modules=sorted(found.keys() - {script}), is_open=is_open)
+                uses = self._to_uses(script, names)
+                return uses._replace(
+                    modules=sorted(found.keys() - {script}), is_open=is_open, uses_ipython=uses_ipython
+                )
 
     def _to_uses(self, script: str, names: ScriptNames) -> ScriptUses:
         paths = _list_paths(names.texts)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.notebooks import format_notebook
 from warrener.core.errors import TaskFailedError
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, FileView, Manifest
@@ -37,7 +38,8 @@ def project(tmp_path: Path) -> Path:
 
 def resolve(project: Path, code: str, name="run.py", *, is_private=True, upstream=(), **job: Any) -> JobInputs:
     (project / name).write_text(IMPORTS + code if name.endswith(".py") else code)
-    spec = JobSpec(**{"shell": f"./{name}", "outputs": ["total.csv"], "directory": str(project), **job})
+    command = {"script": name} if name.endswith(".ipynb") else {"shell": f"./{name}"}
+    spec = JobSpec(**{**command, "outputs": ["total.csv"], "directory": str(project), **job})
     view = FileView([(0, Manifest(Entry(path, "file") for path in upstream))])
     reader = SourceReader(LocalAccess(trusts_workflows=True), None)
     return InputResolver(spec, view, reader).resolve(is_private=is_private)
@@ -157,3 +159,8 @@ def test_target_of_a_writer_is_no_input(project: Path, code: str) -> None:
 def test_cost_does_not_explode_with_reassignments(project: Path) -> None:
     code = "p = 'data'\n" + "p = p + 'a' + p\nq = p / q / p\n" * 100 + "open('meta/notes.json')"
     assert [entry.path for entry in resolve(project, code).entries] == ["meta/notes.json", "run.py"]
+
+
+@pytest.mark.parametrize("cell", ["!cat data/*.csv | wc -l", "n = !ls data/*.csv", "%%bash\nwc data/*.csv"])
+def test_shell_command_of_a_notebook_lists_files_too(project: Path, cell: str) -> None:
+    assert get_advice(project, format_notebook(cell), "a.ipynb") == '["data/*.csv"]'

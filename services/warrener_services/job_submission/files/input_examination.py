@@ -55,9 +55,7 @@ from warrener.messages.files import (
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.model.package_changes import LISTED_PART, PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
-from warrener.model.trace_ids import TRACEPARENT_VARIABLE
 from warrener.sdk.watching.write_log import Writes
-from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import KnownInputsError
@@ -83,9 +81,10 @@ from warrener_services.job_submission.inputs.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
+from warrener_services.job_submission.inputs.named_variables import list_command_variables, list_script_variables
 from warrener_services.job_submission.inputs.notebook_code import identify_notebook
 from warrener_services.job_submission.inputs.package_history import PackageHistory
-from warrener_services.job_submission.inputs.revised_jobs import is_revised
+from warrener_services.job_submission.inputs.revised_jobs import drop_wider_inputs, is_revised
 from warrener_services.job_submission.project.old_outputs import (
     check_named_inputs,
     check_stale_inputs,
@@ -113,7 +112,6 @@ _INTERPRETERS = ("Rscript", "python3")
 _INTERPRETER_WORDS = frozenset((*_INTERPRETERS, "python", "uv", "pixi"))
 """A command with one of these, also inside a quoted argument, probably starts one of the interpreters."""
 _NESTED_PROGRAM_PATTERN = re.compile(r"\s*(\w[\w.-]*) ")
-_VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 
 
 class SelectedInputs(NamedTuple):
@@ -568,18 +566,29 @@ class InputExaminer:
             await batch.load((), [spec.code])
             selected = await run_in_thread(self._select, batch, spec, query, upstream)
             now = await self._resolve(batch, selected, lambda _: None)
-        old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
+        return await run_in_thread(self._compare_with_record, query, changes, before, now)
+
+    def _compare_with_record(
+        self, query: InputQuery, changes: ChangeFinder, before: Mapping[str, Entry], now: ResolvedInputs
+    ) -> str:
+        """Say how the inputs of a succeeded job differ from those with which it ran, if so. This blocks."""
+        assert query.recorded is not None
+        recorded = query.recorded
+        spec = now.selected.spec
+        old, new = changes.compare(before, changes.by_name(now.entries), now.parts)
         if query.lacks_script_files:
             named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
             added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)
             new = {name: part for name, part in new.items() if name not in added}
         if query.has_narrow_inputs and recorded.input_digest != _hash(sorted(new.items())):
-            new = await run_in_thread(changes.keep_selection, old, new)
-            old, new = (_drop_wider_inputs(spec, now.selected.inputs, parts) for parts in (old, new))
+            new = changes.keep_selection(old, new)
+            old, new = (drop_wider_inputs(spec, now.selected.inputs, parts) for parts in (old, new))
+            if spec.notebook is not None and old == new:  # The digest of its code has another form now.
+                return ""
         # The digests from database format 1 (version 0.2) do not cover the packages.
         without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]
         is_same = recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages)))
-        if is_same or recorded.input_digest in await run_in_thread(self._list_digests_before_upgrade, new):
+        if is_same or recorded.input_digest in self._list_digests_before_upgrade(new):
             return ""
         return describe_file_change(old, new) or "a program, package, variable or object that it uses changed"
 
@@ -643,8 +652,7 @@ class InputExaminer:
 
     def _name_software(self, spec: JobSpec, inputs: JobInputs) -> Software:
         """Return the inherited variables that a job's code may read, and the programs that no task has built."""
-        text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
-        variables = _drop_own_variables(spec, _VARIABLE_PATTERN.findall(text)) | _list_script_variables(spec, inputs)
+        variables = list_command_variables(spec) | list_script_variables(spec, inputs)
         software = Software(sorted(variables), [], spec.env.get("PATH", ""), is_function=spec.function is not None)
         if self._uses_default_image(spec) or spec.is_in_container:
             return software
@@ -714,8 +722,7 @@ class InputExaminer:
         parts |= await self._files.url_inputs.list_versions(
             spec, batch.files.local, report_wait, batch.dispatch, batch.web_versions
         )
-        has_variables = bool(_list_script_variables(spec, inputs))
-        if is_revised(spec, inputs, has_script_variables=has_variables, is_in_project=selected.project_dir is not None):
+        if is_revised(spec, inputs, is_in_project=selected.project_dir is not None):
             parts[REVISION_PART] = "0.5"
         for pattern in inputs.listed if spec.outputs else ():
             parts[LISTED_PART + pattern] = await self._hash_listed(batch, selected, pattern)
@@ -839,26 +846,6 @@ class InputExaminer:
 def _is_new_job(query: InputQuery) -> bool:
     """Return whether a query is about a job that has yet to run, and not only about changes since an earlier one."""
     return query.time_s is None or (query.is_linked and query.recorded is not None)
-
-
-def _drop_own_variables(spec: JobSpec, names: Iterable[str]) -> set[str]:
-    """Return those of some variables that a job inherits from its command, and that may differ between runs."""
-    inherited = {name for name in names if not name.startswith("WARRENER_")}
-    return inherited.difference(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
-
-
-def _list_script_variables(spec: JobSpec, inputs: JobInputs) -> set[str]:
-    return _drop_own_variables(spec, (word.text for word in inputs.words if word.use == "variable"))
-
-
-def _drop_wider_inputs(spec: JobSpec, inputs: JobInputs, parts: Mapping[str, str]) -> dict[str, str]:
-    """Return the parts of a digest without those that version 0.4 did not have."""
-    text = " ".join(word for command in (spec, spec.before, spec.after) if command for word in command.argv)
-    expanded = {f"${name}" for name in _VARIABLE_PATTERN.findall(text)}
-    named = [f"${name}" for name in _list_script_variables(spec, inputs)]
-    variables = {part for name in named for part in fnmatch.filter(parts, name)} - expanded
-    wider = {REVISION_PART, *variables, *(LISTED_PART + pattern for pattern in inputs.listed)}
-    return {name: value for name, value in parts.items() if name not in wider}
 
 
 def _unwrap(result: T | Exception) -> T:
