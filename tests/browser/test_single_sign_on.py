@@ -45,7 +45,7 @@ async def run_with_input(terminal: Terminal, *args: str, text: str = "", page: P
     finally:
         if process.returncode is None:
             process.kill()
-            await process.wait()
+            await process.communicate()
 
 
 async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(

@@ -116,4 +116,4 @@ async def _kill_process_group(process: asyncio.subprocess.Process) -> None:
         os.killpg(process.pid, signal.SIGKILL)
     with contextlib.suppress(TimeoutError):  # A process outside the command's session may still hold the pipes.
         async with asyncio.timeout(_KILL_TIMEOUT_S):
-            await process.wait()
+            await process.communicate()  # `wait` can return while the pipes are still open.
