@@ -24,7 +24,7 @@ On the worker's host, so do the job's other variables; see `fork_server.py`.
 **Power failures.** A job without a lease must never run twice, so its claim is synced before the command starts, and
 its exit report is synced too. A job with a lease is retried if it is lost, so its files are synced only to save the
 result of a long run. Otherwise its exit report counts only until the next boot. A report that counts beyond that is
-written after the job's result file has been synced.
+written after the job's outputs and its result file have been synced.
 
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
@@ -33,8 +33,8 @@ kills the remaining processes. They are recognized by an inherited marker (see `
 has no subreapers, so the runner searches for the command's processes there (see `track_orphans`).
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
-these steps in order, and a stop request or a lost lease ends all of them. When a step ends, all of its processes
-are killed.
+these steps in order, and a stop request or a lost lease ends all of them. A step ends when its command and that
+command's process substitutions have exited (see `leftovers.py`). The rest of its processes are then killed.
 
 **Resources.** Limits are enforced by cgroups, if the worker has created them. The runner stays outside the cgroups so
 that it survives to report what happened. Without cgroups, it kills a job whose resident memory exceeds the limit.

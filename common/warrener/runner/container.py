@@ -7,7 +7,8 @@ leak from it. The shell reports back with marked lines on standard error:
 
     ready     the container runs; everything before this line came from the engine
     missing   the image does not have the command
-    <code>    the command has exited; the shell stays until the runner has read the container's resource usage
+    <code>    the command has exited; the shell stays until the runner has waited for its process substitutions,
+              and has read the container's resource usage
 
 The client's exit code is never taken for the command's. Without `ready`, nothing has run, so the start can be repeated.
 With `ready` but without a code, the engine has failed under the job, and the attempt is lost.
@@ -47,14 +48,16 @@ from warrener.core.system.processes import (
 )
 from warrener.core.system.supervision import open_kill_pipe, set_kill_pipe_owner, set_subreaper
 from warrener.runner.files import read_text
-from warrener.runner.job import LEFTOVER_GRACE_S, JobRunner
-from warrener.runner.processes import KILL_TIMEOUT_S, select_signal_receivers, send_signal
+from warrener.runner.job import JobRunner
+from warrener.runner.processes import KILL_TIMEOUT_S, send_signal
 from warrener.runner.usage import ResourceUsageMonitor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import resource
     from collections.abc import Iterator, Sequence
+
+    from warrener.runner.leftovers import Leftovers
 
 ENGINE_TIMEOUT_S = 30.0
 """How long a job waits for a daemon that may be restarting, and for the client to exit after the command."""
@@ -270,7 +273,8 @@ class Container:
     def __init__(self, engine: Engine, env: dict[bytes, bytes]) -> None:
         self.name = f"warrener-{Path.cwd().name}-{os.urandom(4).hex()}"
         self.is_ready = False
-        self.exit_code: int | None = None
+        self.has_reported_exit = False
+        self.exit_code: int | None = None  # It is set only when the process substitutions have ended too.
         self.exit_file = ""  # The path of `EXIT_FILE` on the host.
         self.engine_output = b""
         self.unsent = b""
@@ -326,7 +330,7 @@ class Container:
 
     def list_processes(self) -> list[int]:
         """List the job's processes, beginning with its command."""
-        return list_descendants(self.shell) if self._is_alive() else []
+        return list_descendants(self.shell) if self.is_alive() else []
 
     def close_stdin(self) -> None:
         """End the script, which makes the shell exit."""
@@ -340,7 +344,7 @@ class Container:
             os.close(end)
         self._kill_pipe = ()
         deadline = time.monotonic() + KILL_TIMEOUT_S
-        while self._is_alive() and time.monotonic() < deadline:
+        while self.is_alive() and time.monotonic() < deadline:
             send_signal(self.shell, signal.SIGKILL)
             time.sleep(0.01)
 
@@ -360,7 +364,8 @@ class Container:
         with suppress(OSError):
             self._cleanup.stdin.write(line)
 
-    def _is_alive(self) -> bool:
+    def is_alive(self) -> bool:
+        """Return whether the shell is visible and running."""
         return is_running(self.shell, self._shell_start_time)
 
 
@@ -503,14 +508,41 @@ class ContainerJobRunner(JobRunner):
                 f"the image has no command {self._argv[0].decode(errors='replace')[:200]}; "
                 "check its name, or choose an image that contains it"
             )
-        elif report.isdigit() and container.exit_code is None:
-            container.exit_code = int(report) % 256
-            if container.list_processes():
-                time.sleep(LEFTOVER_GRACE_S)
-            self._usage.detach()
-            container.close_stdin()
-            self._end_at = None
-            self._kill_at = self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
+        elif report.isdigit() and not container.has_reported_exit:
+            container.has_reported_exit = True
+            status = (int(report) % 256) << 8
+            if self._kill_at is None and container.list_processes():
+                self._watch_leftovers(status)
+            else:
+                self._set_status(status)
+
+    def _handle_exit(self, status: int) -> None:  # noqa: ARG002 - it is the client's
+        self._kill_at = time.monotonic()
+
+    def _get_session(self) -> int:
+        assert self._container is not None
+        return ProcessStatus(self._container.shell).session
+
+    def _list_leftovers(self) -> list[int]:
+        assert self._container is not None
+        return self._container.list_processes()
+
+    def _end_step(self, leftovers: Leftovers) -> None:
+        assert self._container is not None
+        if self._status is None and self._container.is_alive():
+            super()._end_step(leftovers)
+        else:  # The substitutions have been killed together with the container.
+            self._leftovers = None
+
+    def _set_status(self, status: int) -> None:
+        container = self._container
+        assert container is not None
+        code = os.waitstatus_to_exitcode(status)
+        container.exit_code = 128 - code if code < 0 else code
+        self._usage.detach()
+        container.close_stdin()
+        self._end_at = None
+        self._kill_at = self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
 
     def _build_script(self, container: Container) -> bytes:
         """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
@@ -547,10 +579,8 @@ class ContainerJobRunner(JobRunner):
             send_signal(pid, signal.SIGTERM)
             send_signal(pid, signal.SIGCONT)
 
-    def _signal_command(self, number: int) -> None:
-        for command in self._container.list_processes()[:1] if self._container else []:
-            for pid in select_signal_receivers(command, number):
-                send_signal(pid, number)
+    def _find_command(self) -> int:
+        return next(iter(self._container.list_processes()), 0) if self._container else 0
 
     def _close(self) -> None:
         container = self._container
@@ -566,7 +596,7 @@ class ContainerJobRunner(JobRunner):
             with suppress(KeyError, ValueError):
                 self._poll.unregister(container.stdin)
         is_removed = self._engine.is_apptainer or (client_code == 0 and container.exit_code is not None)
-        if container.exit_code is None and read_text(container.exit_file) == "0":
+        if not container.has_reported_exit and read_text(container.exit_file) == "0":
             container.exit_code = 0
         container.clean_up(is_removed=is_removed)
         if container.exit_code is not None:

@@ -25,6 +25,7 @@ from warrener.core.system.supervision import (
 )
 from warrener.runner.files import (
     CHUNK_BYTES,
+    create_file,
     is_purged,
     read_lease,
     read_text,
@@ -32,9 +33,12 @@ from warrener.runner.files import (
     split_pair,
     sync_paths,
     touch_heartbeat,
+    write_all,
     write_atomically,
     write_reserved,
 )
+from warrener.runner.job_outputs import JobOutputs
+from warrener.runner.leftovers import Leftovers
 from warrener.runner.orphans import OrphanedJobDetector
 from warrener.runner.output import JobOutputRecorder
 from warrener.runner.processes import (
@@ -66,7 +70,7 @@ HEARTBEAT_INTERVAL_S = 60.0
 POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbeat once per this many polls.
 SUSPENDED_POLL_S = 0.5
 MAX_SUSPENDING_S = 3.0  # The scheduler requeues the task soon after its lease expires.
-LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
+MAX_NAMED_PROGRAMS = 3
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 SYSTEM_PROGRAM_DIRS = (b"/bin/", b"/usr/bin/")
 ERRNO_MESSAGES = {
@@ -90,6 +94,13 @@ class JobRunner:
     _limits: host_limits.HostLimits | None = None
     _exceeded_limit: host_limits.DiskLimit | host_limits.ProcessLimit | None = None
     _pool_usage: ResourceUsageMonitor | None = None
+    _leftovers: Leftovers | None = None
+    """Exists between the exit of a command and the end of its step. Meanwhile the step counts as running."""
+    _command_status = 0
+    """The wait status of that command."""
+    _has_announced_wait = False
+    _writer_error = ""
+    """Names the background process that had an output open. It fails the job, whatever its later steps do."""
     run_in_place: Callable[[dict[bytes, bytes]], None] | None = None
     """Takes the place of executing the main command, in a process of `function_server.py`. It never returns."""
     spawns = False
@@ -111,6 +122,7 @@ class JobRunner:
         self._end_at: float | None = None  # When the time allowed for the final checkpoint ends.
         self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
+        self._outputs = JobOutputs(spec)
         self._input_list = os.fsdecode(spec.get("input_list", [b""])[0])
         self._env = dict(split_pair(record) for record in spec.get("env", []) + secrets)
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
@@ -198,10 +210,14 @@ class JobRunner:
 
     def _run_steps(self) -> None:
         before = self._run_part("before") if "before" in self._parts else 0
-        if before == 0:
+        runs_main = before == 0 and not self._writer_error
+        if runs_main:
             self._run_part("main")
-        if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
-            self._run_after(ran=before == 0)
+        if "after" in self._parts and (runs_main or (self._after_always and before != self._skip_exit)):
+            self._run_after(ran=runs_main)
+        if self._writer_error and self._stop_reason is None:
+            self._stop_reason = "rejected"
+            self._error = self._writer_error
 
     def _blame_pool_memory(self) -> None:
         """Name the reason if the job was killed while the kernel was freeing memory in the worker's own cgroup."""
@@ -306,7 +322,7 @@ class JobRunner:
             return
         end = self._status, self._started, self._ended, self._stop_reason, self._error
         code = self._get_exit_code()
-        state = (self._stop_reason or ("failed" if code else "succeeded")) if ran else "skipped"
+        state = (self._stop_reason or ("failed" if code or self._writer_error else "succeeded")) if ran else "skipped"
         exit_text = str(128 - code if code < 0 else code) if ran else ""  # Report signals as shells do.
         self._env |= {b"WARRENER_MAIN_STATE": state.encode(), b"WARRENER_MAIN_EXIT": exit_text.encode()}
         self._stop_reason = self._error = None
@@ -429,7 +445,8 @@ class JobRunner:
             now = time.monotonic()
             if self._usage.sample(now) and self._status is None:
                 self._signal_command(signal.SIGKILL)  # It must not survive its children, and report success.
-                return
+                self._command_status = signal.SIGKILL
+                break
             if now >= last_heartbeat + heartbeat_interval_s:
                 last_heartbeat = now
                 touch_heartbeat()
@@ -438,22 +455,84 @@ class JobRunner:
                 self._check_stop(signalled=False)
             self._check_batch_system(now)
             if self._no_children or (self._kill_at is not None and now >= self._kill_at):
-                return
-            if self._status is not None:
-                if self._kill_at is None:
-                    self._schedule_leftover_kill(now)
-            else:
+                break
+            if self._status is not None and self._kill_at is None:
+                self._handle_exit(self._status)
+            self._check_leftovers(now)
+            if self._status is None:
                 self._check_deadlines(now)
             for pipe, _ in self._poll.poll(self._get_poll_timeout_ms()):
                 if pipe == self._wakeup:
                     self._check_stop(signalled=signal.SIGTERM in self._read_signals())
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
+        if self._leftovers is not None:
+            self._end_step(self._leftovers)
 
-    def _schedule_leftover_kill(self, now: float) -> None:
-        self._kill_at = now + LEFTOVER_GRACE_S
+    def _handle_exit(self, status: int) -> None:
+        """React to a child that has exited by itself, and has left processes behind."""
+        self._status = None
+        self._watch_leftovers(status)
+
+    def _watch_leftovers(self, status: int) -> None:
+        self._command_status = status
+        self._has_announced_wait = False
+        # After a failure, an `after` command or the next attempt may still use what the substitutions write.
+        has_result = status == 0 or "after" in self._parts or self._checkpoint_signal != 0
+        outputs = self._outputs if has_result else None
+        self._leftovers = Leftovers(self._argv, self._env, self._get_session(), outputs)
         if self._limits and self._limits.processes:  # The command may have given up because it could not fork.
             self._enforce(self._limits.processes)
+
+    def _get_session(self) -> int:
+        """Return the session in which the command has run."""
+        return os.getsid(0)
+
+    def _list_leftovers(self) -> list[int]:
+        return list_descendants()
+
+    def _check_leftovers(self, now: float) -> None:
+        leftovers = self._leftovers
+        if leftovers is None or now < leftovers.due_at:
+            return
+        if not leftovers.check(self._list_leftovers(), now):
+            self._end_step(leftovers)
+        elif leftovers.awaited and not self._has_announced_wait:
+            self._has_announced_wait = True
+            self._announce_wait(leftovers.awaited)
+
+    def _announce_wait(self, programs: list[str]) -> None:
+        text = f"waiting for a process substitution ({', '.join(programs[:MAX_NAMED_PROGRAMS])})"
+        self._log_note(f"the command has ended; {text}")
+        try:
+            file = create_file(os.fsdecode(self._env.get(b"WARRENER_PROGRESS", b"")))
+            try:
+                write_all(file, f"{text}\n".encode())
+            finally:
+                os.close(file)
+        except OSError:
+            pass  # A job that reports its own progress needs its last line for a retry.
+
+    def _log_note(self, text: str) -> None:
+        assert self._recorder is not None
+        self._recorder.append(1, f"note: {text}\n".encode())
+
+    def _end_step(self, leftovers: Leftovers) -> None:
+        """Stop waiting for the processes that a command has left, and let the rest of them be killed."""
+        self._leftovers = None
+        status = self._command_status
+        if status == 0 and self._has_announced_wait and self._usage.check_out_of_memory():
+            status = signal.SIGKILL  # A substitution may have been killed.
+        if status == 0 and self._stop_reason is None:
+            self._writer_error = self._writer_error or leftovers.error
+            if leftovers.stopped and not leftovers.error:
+                names = ", ".join(sorted(leftovers.stopped)[:MAX_NAMED_PROGRAMS])
+                self._log_note(f"stopped what the command left running ({names}); to let it finish, add `wait`")
+        self._set_status(status)
+
+    def _set_status(self, status: int) -> None:
+        self._status = status
+        self._ended = self._kill_at = time.monotonic()
 
     def _check_batch_system(self, now: float) -> None:
         """Do what a batch job has to do in each round of the main loop."""
@@ -561,8 +640,13 @@ class JobRunner:
             self._terminate(reason, self._grace_s)
 
     def _signal_command(self, number: int) -> None:
-        for pid in select_signal_receivers(self._command, number):
+        command = self._find_command() if self._leftovers is None else 0
+        for pid in select_signal_receivers(command, number) if command else ():
             send_signal(pid, number)
+
+    def _find_command(self) -> int:
+        """Return the PID of the running command, or 0 if it is unknown."""
+        return self._command
 
     def _get_poll_timeout_ms(self) -> int:
         pause = min(
@@ -574,6 +658,8 @@ class JobRunner:
             pause = min(pause, self._lease - get_uptime_s())
             for limit in self._limits or ():
                 pause = min(pause, limit.due_at - time.monotonic())
+        if self._leftovers is not None:
+            pause = min(pause, self._leftovers.due_at - time.monotonic())
         if self._kill_at is not None:
             pause = min(pause, self._kill_at - time.monotonic())
         elif self._end_at is not None:
@@ -689,6 +775,15 @@ class JobRunner:
             except OSError as error:
                 self._error = self._error or f"the job's output cannot be written to disk: {error.strerror}"
 
+    def _sync_outputs(self) -> None:
+        """Sync the files of a job that may have succeeded, so that a power failure cannot truncate them unnoticed."""
+        if self._stop_reason in (None, "timeout") and (self.has_succeeded or len(self._parts) > 1):
+            try:
+                self._outputs.sync()
+            except OSError as error:
+                self._part_results.clear()  # No `after` command can make up for this.
+                self._error = f"the job's outputs cannot be written to disk: {error.strerror}"
+
     def _is_silent(self) -> bool:
         """Return whether the job has left nothing that its worker would have to read."""
         try:
@@ -712,6 +807,7 @@ class JobRunner:
         if self._recorder is not None:
             self._recorder.close()
         if not self.is_short:
+            self._sync_outputs()
             self._sync_result()
         end = self._format_report(is_silent=self._is_silent())
         if write_reserved(self._reserved_fd, "exit.json", end, sync=sync):

@@ -16,7 +16,7 @@ import sys
 import time
 
 from warrener.core.system.files import open_input_pipe
-from warrener.core.system.processes import list_descendants
+from warrener.core.system.processes import ProcessStatus, list_descendants
 from warrener.runner.files import parse_spec
 from warrener.runner.job import JobRunner
 from warrener.runner.processes import (
@@ -24,8 +24,6 @@ from warrener.runner.processes import (
     IGNORED_SIGNALS,
     execute,
     report_start_error,
-    select_signal_receivers,
-    send_signal,
     set_rlimit,
 )
 
@@ -95,10 +93,14 @@ class SandboxJobRunner(JobRunner):
         failure = None if self._reply or self._stop_reason else "its sandbox cannot be created; see the job's log"
         return super()._read_exec_error() or failure
 
-    def _signal_command(self, number: int) -> None:
-        for command in list_descendants(self._command)[1:2]:  # It is the oldest child of process 1.
-            for pid in select_signal_receivers(command, number):
-                send_signal(pid, number)
+    def _find_command(self) -> int:
+        return next(iter(self._list_leftovers()), 0)  # It is the oldest child of process 1.
+
+    def _get_session(self) -> int:
+        return ProcessStatus(next(iter(list_descendants(self._command)), self._command)).session
+
+    def _list_leftovers(self) -> list[int]:
+        return list_descendants(self._command)[1:]
 
 
 def main(request_fd: int, status_fd: int, error_fd: int) -> None:

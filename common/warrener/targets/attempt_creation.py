@@ -290,6 +290,9 @@ def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
     if job.umask is not None:
         records.append(f"process_setting=umask={job.umask}")
     records += [f"process_setting={setting}" for setting in job.process_settings]
+    records += [f"output={path}" for path in job.outputs]
+    records += [f"log={path}" for path in job.logs]
+    records += [f"result_dir={path}" for path in job.result_dirs]
     if job.input_list:
         records.append(f"input_list={job.input_list}")
     if job.timeout_s is not None:

@@ -178,6 +178,15 @@ class Job:
     """Inline files, keyed by their path in the working directory. They are written before the command runs."""
     subdirectories: Sequence[str] = ()
     """Directories to create below the working directory before the command runs."""
+    outputs: Sequence[str] = ()
+    """The declared outputs, as paths and patterns. They reach the disk before the record of the job's success.
+
+    The job fails if it leaves a background process that has one of them open for writing.
+    """
+    logs: Sequence[str] = ()
+    """The outputs that such a process may have open, besides those whose names end with `.log`."""
+    result_dirs: Sequence[str] = ()
+    """Further directories whose files reach the disk like the outputs."""
     input_list: str = ""
     """A file that lists paths below `directory`. If it or one of those is gone, the job ends as `purged`.
 

@@ -147,6 +147,8 @@ class PodJobRunner(JobRunner):
         if self._stage("stage_in") and self._prepare_directory():
             self._started = time.monotonic()
             self._run_steps()
+            if self._job["staging"] is None:  # Otherwise the outputs leave the Pod before its end is recorded.
+                self._sync_outputs()
             self._log.close()
             self._report_progress()
             if self._stop_reason != TERMINATED:

@@ -1,6 +1,6 @@
 """The conformance suite for targets, and the helpers that it is written with. See docs/reference/plugins.md.
 
-The suite needs pytest and pytest-asyncio. Its jobs need a POSIX shell, the GNU core utilities, `flock` and `setsid`.
+The suite needs pytest and pytest-asyncio. Its jobs need bash, the GNU core utilities, `flock` and `setsid`.
 """
 
 from __future__ import annotations
@@ -603,6 +603,20 @@ class TargetTestSuite(_JobFixtures):
             target, job("flock", "--nonblock", "lock", "true", before=BeforeCommand(shell(daemon)))
         )
         assert _list_exit_codes(await _wait_for_result(target, started)) == [("before", 0), ("main", 0)]
+
+    async def test_job_waits_for_its_process_substitution_but_not_for_a_server(
+        self, target: Target, job: JobFactory
+    ) -> None:
+        script = "exec > >(sort -r > sorted); sleep 300 & seq 3"
+        check = AfterCommand(shell('test "$(head -1 sorted)" = 3'))
+        started = await start_job(target, job("bash", "-c", script, after=check))
+        assert _list_exit_codes(await _wait_for_result(target, started)) == [("main", 0), ("after", 0)]
+
+    async def test_job_fails_if_a_background_process_has_its_output_open(self, target: Target, job: JobFactory) -> None:
+        started = await start_job(target, job(*shell("tail -f /dev/null > table &"), outputs=["table"]))
+        ended = await _wait_for_result(target, started)
+        assert ended.stop_reason == "rejected"
+        assert "`tail` had the output table open for writing" in str(ended.error)
 
     @pytest.mark.parametrize("part", ["before", "main", "after"])
     async def test_kill_stops_job_during_any_command(self, target: Target, job: JobFactory, part: str) -> None:

@@ -3,6 +3,7 @@
     base.py              the access to the kernel that the other modules share
     host.py              the name, boot ID, uptime and cores of this host
     processes.py         inspects processes: their status, descendants and open files
+    descriptors.py       the pipes and files that other processes have open
     supervision.py       subreapers, kill pipes and markers, which keep child processes under control
     process_settings.py  the priority, limits, umask and title of this process
     memory.py            the memory that processes use, and their limit

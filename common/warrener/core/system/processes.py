@@ -37,8 +37,10 @@ class ProcessStatus:
         start_time: An opaque text. Together with the PID, it identifies the process until the next reboot.
         started_s: When it started, on the clock of `get_uptime_s`.
         is_running: Whether any of its threads has not exited.
+        is_busy: Whether its main thread is running, or waits for a core or a disk.
         cpu_s: Its CPU time, including that of the children that it has waited for.
         caught_signals: A mask in which bit N - 1 is set if the process has a handler for signal N.
+        ignored_signals: The same for the signals that it ignores.
         masked_signals: The same for the signals that it blocks or ignores.
 
     Raises:
@@ -54,9 +56,11 @@ class ProcessStatus:
         self.start_time = fields[19].decode() if tail else ""
         self.started_s = int(fields[19]) / _TICKS_PER_S
         self.is_running = fields[0] not in b"ZX" or int(fields[17]) > 1
+        self.is_busy = fields[0] in b"RD"
         self.cpu_s = sum(map(int, fields[11:15])) / _TICKS_PER_S
         self.caught_signals = int(fields[31])
-        self.masked_signals = int(fields[29]) | int(fields[30])
+        self.ignored_signals = int(fields[30])
+        self.masked_signals = int(fields[29]) | self.ignored_signals
         if IS_PORTABLE:
             query_process(pid, self._read_portably, None)
 
@@ -68,7 +72,9 @@ class ProcessStatus:
             # Unlike `create_time`, psutil's own identity of a process is not adjusted when the clock is set.
             self.start_time = str(hash(process))
             self.is_running = process.status() != psutil.STATUS_ZOMBIE
-            self.masked_signals, self.caught_signals = _read_signal_masks(process.pid)
+            self.is_busy = process.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP)
+            self.ignored_signals, self.caught_signals = _read_signal_masks(process.pid)
+            self.masked_signals = self.ignored_signals
             try:
                 self.cpu_s = sum(process.cpu_times()[:4])
                 self.name = process.name()
@@ -163,6 +169,16 @@ def has_orphans() -> bool:
 def read_arguments(pid: int) -> list[bytes]:
     """Return the command line of a process, or nothing if it is unavailable."""
     return read_kernel_file(f"/proc/{pid}/cmdline").split(b"\0")[:-1]
+
+
+def read_command_line(pid: int) -> list[bytes]:
+    """Return the same as `read_arguments`, which is cheap enough for a scan of the host, but needs Linux."""
+    if not IS_PORTABLE:
+        return read_arguments(pid)
+    try:
+        return [*map(os.fsencode, query_process(pid, psutil.Process.cmdline, list[str]()))]
+    except (OSError, SystemError):  # See `read_environment`.
+        return []
 
 
 def read_environment(pid: int) -> list[bytes]:

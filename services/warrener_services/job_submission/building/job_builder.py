@@ -156,6 +156,9 @@ def build_job(
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
+        outputs=spec.outputs,
+        logs=spec.log_paths,
+        result_dirs=_list_result_dirs(spec, directory, site.get_attempt_work_dir(dispatch.ref)),
         env={**base, **env, **task_env},
         container=container,
         secrets={name: _get_secret(dispatch, spec.secrets[name], secrets, key) for name in sorted(secret)},
@@ -220,6 +223,16 @@ def _build_container(spec: JobSpec, env: dict[str, str], run_dir: Path, checkpoi
         launcher=_add_host_setup(spec, ()),
         run_dir=str(run_dir),
     )
+
+
+def _list_result_dirs(spec: JobSpec, directory: Path, attempt_dir: Path) -> list[str]:
+    """Return the directories of a job's `Workspace` that are collected besides its declared outputs."""
+    found = []
+    if not spec.outputs and str(directory).startswith(f"{attempt_dir}/"):
+        found.append(".")
+    if spec.function is not None:
+        found.append(f"{attempt_dir.absolute()}/results")
+    return found
 
 
 def _get_output_dirs(outputs: Sequence[str]) -> list[str]:
