@@ -71,6 +71,7 @@ POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbe
 SUSPENDED_POLL_S = 0.5
 MAX_SUSPENDING_S = 3.0  # The scheduler requeues the task soon after its lease expires.
 MAX_NAMED_PROGRAMS = 3
+KILL_SIGNALS = (signal.SIGHUP, signal.SIGKILL, signal.SIGTERM)  # They fail the job if they end a substitution.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 SYSTEM_PROGRAM_DIRS = (b"/bin/", b"/usr/bin/")
 ERRNO_MESSAGES = {
@@ -701,6 +702,8 @@ class JobRunner:
                 if pid == self._command:
                     self._status = status
                     self._ended = time.monotonic()
+                elif self._leftovers is not None and self._leftovers.is_substitution(pid) and status in KILL_SIGNALS:
+                    self._command_status = self._command_status or status
         except ChildProcessError:
             self._no_children = self._no_children or not has_orphans()
 

@@ -65,7 +65,9 @@ class Leftovers:
         self._session = session
         self._outputs = outputs
         self._first_check_at: float | None = None
-        self._substitutions: set[tuple[int, str]] = set()  # One may replace its input, as in `>(...; gzip < tmp)`.
+        # Their start times, by PID. They are remembered, because one may replace its input, as `>(a; b < tmp)` does.
+        self._substitutions: dict[int, str] = {}
+        self._has_substitutions = False
         self._settling_since: tuple[float, float] | None = None  # The time, and the CPU time of the processes.
         self._asleep: set[int] = set()
         self._guarded: dict[tuple[int, int], str | None] = {}  # The output that each file is, if it is one.
@@ -77,14 +79,16 @@ class Leftovers:
         self.due_at = now + MIN_CHECK_INTERVAL_S
         processes = {pid: status for pid in pids if (status := ProcessStatus(pid)).is_running}
         others = self._exclude_substitutions(processes)
+        had_substitutions = self._has_substitutions  # A scan can miss the children of one that is just exiting.
+        self._has_substitutions = len(others) < len(processes)
         if not self._have_settled(others, now):
             return True
         if self._outputs is None:
             return False
         self._files = list_open_files([*processes] if others else [])
         for pid, status in others.items():
-            if self._is_substitution(pid, others):
-                self._substitutions.add((pid, status.start_time))
+            if self._has_marks_of_substitution(pid, others):
+                self._substitutions[pid] = status.start_time
         others = self._exclude_substitutions(processes)
         self.stopped.update(_list_programs(others))
         self.error = self._describe_writer(others)
@@ -97,12 +101,16 @@ class Leftovers:
             if not inputs.isdisjoint(self._list_written(pid)):
                 send_signal(pid, signal.SIGKILL)
         self.due_at += min((now - self._first_check_at) / 10, MAX_CHECK_INTERVAL_S)
-        return bool(substitutions)
+        return bool(substitutions) or had_substitutions
+
+    def is_substitution(self, pid: int) -> bool:
+        """Return whether a process has been recognized as the first one of a substitution."""
+        return pid in self._substitutions
 
     def _exclude_substitutions(self, processes: dict[int, ProcessStatus]) -> dict[int, ProcessStatus]:
         members = set[int]()
         for pid, status in processes.items():
-            if status.parent in members or (pid, status.start_time) in self._substitutions:
+            if status.parent in members or self._substitutions.get(pid) == status.start_time:
                 members.add(pid)
         return {pid: status for pid, status in processes.items() if pid not in members}
 
@@ -118,7 +126,7 @@ class Leftovers:
             return True
         return False
 
-    def _is_substitution(self, pid: int, others: dict[int, ProcessStatus]) -> bool:
+    def _has_marks_of_substitution(self, pid: int, others: dict[int, ProcessStatus]) -> bool:
         status = others[pid]
         stdin = self._get_file(pid, 0)
         if stdin is None or status.session != self._session:
@@ -138,10 +146,15 @@ class Leftovers:
             shares_input = child_status.parent == pid and file is not None and file.identity == stdin.identity
             if shares_input and not is_shell and not _ignores_interrupts(child_status, is_shell=False):
                 return True
-        # In `bash step.sh & wait`, the substitutions of the script have inherited the marks of `&`. They are recognized
-        # by an input that has ended, if they are subshells of such a script, or filters that write an output.
-        if not stdin.is_pipe or any(stdin.identity in self._list_written(other) for other in others):
-            return False
+        has_input_ended = stdin.is_pipe and all(stdin.identity not in self._list_written(other) for other in others)
+        return has_input_ended and self._is_from_background_script(pid, arguments, is_shell=is_shell)
+
+    def _is_from_background_script(self, pid: int, arguments: list[bytes], *, is_shell: bool) -> bool:
+        """Recognize the substitutions in `bash step.sh & wait`, which have inherited the marks of `&`.
+
+        They are subshells of a script other than the job's own, or filters that write an output. Python is no filter,
+        because `python - <<END &` is a common way to start a monitor.
+        """
         if is_shell:
             return len(arguments) > 1 and arguments[-1] != self._command[-1]
         stdout = self._get_file(pid, 1)

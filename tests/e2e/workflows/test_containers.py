@@ -110,6 +110,20 @@ def make_user(docker: DockerDaemon) -> Iterator[Callable[[str], User]]:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
+def test_container_lasts_as_long_as_a_process_substitution(engine, make_user, registry):
+    user, defaults = make_user(engine), {"container": f"docker://{registry.push('bash:1', build_layer(['bash']))}"}
+    task = {"shell": "exec > >(sleep 1; sort -r > out); sleep 300 & seq 3", "outputs": ["out"]}
+    user.run_workflow(defaults=defaults, publish=["out"], tasks={"sort": task})
+    assert (user.home / "results/out").read_text() == "3\n2\n1\n"
+    tasks = {
+        "endless": {"shell": "echo > >(sleep 300)", "timeout": "5s"},
+        "writer": {"shell": "sleep 300 > out &", "outputs": ["out"]},
+    }
+    for name, error in (("endless", "longer than its timeout"), ("writer", "had the output out open for writing")):
+        assert error in user.run_workflow(defaults=defaults, tasks={name: tasks[name]}, code=1)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
 def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user, registry):
     user, elsewhere = make_user(engine), get_ordinary_account().make_directory()
     for name in ("declared", "relative", "private"):

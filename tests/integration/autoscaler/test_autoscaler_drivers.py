@@ -21,6 +21,7 @@ from tests.support.scaling_groups import (
 )
 from tests.support.waiting import wait_until
 from warrener.api.admin import WorkerView
+from warrener.core.system.base import list_numbered_entries
 from warrener_plugins.autoscaler.config import ScriptDriverConfig
 from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupDriver, run_command
 from warrener_plugins.autoscaler.drivers.scaling_script import ScriptDriver
@@ -290,10 +291,10 @@ async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: s
 
 async def test_pipes_of_timed_out_command_are_closed_before_its_error_is_raised() -> None:
     holds_pipes = "setsid tail --pid=$$ --sleep-interval=0.05 --follow /dev/null & wait"
-    before = {*os.listdir("/proc/self/fd")}
+    before = {*list_numbered_entries("/proc/self/fd")}
     with pytest.raises(ScalingDriverError, match="did not finish"):
         await run_command(("sh", "-c", holds_pipes), timeout_s=0.1)
-    assert {*os.listdir("/proc/self/fd")} <= before
+    assert {*list_numbered_entries("/proc/self/fd")} <= before
 
 
 # ── Compose driver ───────────────────────────────────────────────────────────────────────────────────────────────

@@ -59,7 +59,7 @@ def _list_in_proc(pid: int) -> dict[int, OpenFile]:
 
 
 def _list_with_lsof(pids: list[int]) -> dict[int, dict[int, OpenFile]]:
-    """Ask `lsof`, which is a part of macOS. psutil knows neither the pipes of a process nor its modes of access there."""
+    """Ask `lsof`, which is a part of macOS. psutil knows neither pipes nor modes of access there."""
     argv = ["lsof", "-n", "-P", "-w", "-F", "0fatdDin", "-p", ",".join(map(str, pids))]
     env = {"PATH": "/usr/sbin:/usr/bin:/bin"}
     done = subprocess.run(argv, env=env, capture_output=True, timeout=_LSOF_TIMEOUT_S, check=False)  # noqa: S603

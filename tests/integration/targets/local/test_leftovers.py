@@ -35,6 +35,7 @@ async def wait_for_note(target, started):
     await wait_until(lambda: read_output(target, started), lambda output: NOTE in output["stderr"])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "script",
     [
@@ -78,6 +79,13 @@ async def test_timeout_ends_the_wait(start, target):
     assert ended.stop_reason == "timeout"
 
 
+async def test_job_fails_if_its_substitution_is_killed(start, target, tmp_path):
+    started = await start("true > >(cat gate; kill -KILL $BASHPID)")
+    await wait_for_note(target, started)
+    await asyncio.to_thread((tmp_path / "gate").write_text, "")
+    assert (await wait_for_end(target, started)).exit_code == -9
+
+
 async def test_failed_command_is_not_followed_by_a_wait(start, target):
     ended = await wait_for_end(target, await start("true > >(sleep 300); exit 3"))
     assert (ended.exit_code, ended.stop_reason) == (3, None)
@@ -91,6 +99,7 @@ async def test_server_lives_as_long_as_a_substitution(start, target, tmp_path):
     assert (tmp_path / "out").read_text() == "alive\n"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "script",
     [
@@ -126,6 +135,7 @@ async def test_child_of_python_is_not_taken_for_a_substitution(target, job):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("script", "output", "name"),
     [
@@ -141,8 +151,10 @@ async def test_background_writer_fails_the_job(start, target, script, output, na
     ended = await wait_for_end(target, await start(script, outputs=[output]))
     assert (ended.stop_reason, ended.error) == (
         "rejected",
-        f"the command ended while its background process `sleep` had the output {name} open for writing; "
-        "end the command with `wait` to let the process finish, or with `kill $!; wait` to stop it",
+        (
+            f"the command ended while its background process `sleep` had the output {name} open for writing; "
+            "end the command with `wait` to let the process finish, or with `kill $!; wait` to stop it"
+        ),
     )
 
 
