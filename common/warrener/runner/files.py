@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from warrener.core.system.files import link_open_file, open_unnamed_file
+from warrener.core.system.files import link_open_file, open_unnamed_file, sync_filesystem
 from warrener.core.system.host import BOOT_ID
 from warrener.core.system.processes import ProcessStatus
 
@@ -99,12 +99,13 @@ def write_atomically(name: str, text: str, *, sync: bool = False) -> None:
         sync_paths(b".")
 
 
-def sync_paths(*paths: bytes) -> None:
-    """Flush files and directories to disk. Raises `OSError` on failure."""
+def sync_paths(*paths: bytes, with_filesystem: bool = False) -> None:
+    """Flush files and directories to disk, or else their whole file systems. Raises `OSError` on failure."""
+    sync = sync_filesystem if with_filesystem else os.fsync
     for path in paths:
         file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
-            os.fsync(file)
+            sync(file)
         finally:
             os.close(file)
 

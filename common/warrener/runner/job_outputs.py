@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 
-from warrener.core.system.files import sync_filesystem
 from warrener.runner.files import sync_paths, touch_heartbeat
 
 TYPE_CHECKING = False
@@ -47,17 +47,18 @@ class JobOutputs:
         paths = {os.path.realpath(os.path.join(self._directory, name)): device for name, device in devices.items()}
         # A file without permissions cannot be opened, so it is flushed with its file system too.
         readable = {path: device for path, device in paths.items() if os.access(path, os.R_OK)}
-        if len(readable) == len(paths) <= MAX_SINGLE_SYNCS:
-            for path in paths:
-                sync_paths(os.fsencode(path))
-                touch_heartbeat()
+        if len(readable) < len(paths) or len(paths) > MAX_SINGLE_SYNCS:
+            one_per_device = {device: os.fsencode(path) for path, device in readable.items()}
+            sync_paths(*one_per_device.values(), with_filesystem=True)
             return
-        for path in {device: path for path, device in readable.items()}.values():
-            file = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        for path in paths:
             try:
-                sync_filesystem(file)
-            finally:
-                os.close(file)
+                sync_paths(os.fsencode(path))
+            except OSError as error:
+                # A link may lead to an input on a file system that has nothing to flush.
+                if error.errno not in (errno.EINVAL, errno.EROFS):
+                    raise
+            touch_heartbeat()
 
     def _get_records(self, key: str) -> list[str]:
         return [os.fsdecode(value) for value in self._spec.get(key, ())]

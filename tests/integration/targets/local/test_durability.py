@@ -12,7 +12,7 @@ from warrener.targets import attempt_dir, runner_pool
 TRACING_SERVER = """
 import _socket, os, sys
 sys.path.append({source!r})
-from warrener.runner import fork_server, job, job_outputs
+from warrener.runner import files, fork_server, job
 def fsync(descriptor):
     path = os.path.relpath(os.readlink(f"/proc/self/fd/{{descriptor}}"), {root!r})
     state = "unclaimed" if os.path.exists("unstarted") else "reported" if os.path.exists("exit.json") else "claimed"
@@ -21,7 +21,7 @@ def fsync(descriptor):
     if os.path.exists({root!r} + "/failing-" + os.path.basename(path)):
         raise OSError(5, "Input/output error")
 os.fsync = fsync
-job_outputs.sync_filesystem = lambda _: print("file system", file=open({root!r} + "/trace", "a"), flush=True)
+files.sync_filesystem = lambda _: print("file system", file=open({root!r} + "/trace", "a"), flush=True)
 job.MIN_SYNCED_DURATION_S = {long_s}
 fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
