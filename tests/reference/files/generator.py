@@ -15,7 +15,9 @@ _SIZES_BYTES = (0, 1, 300, 300, 300, 5_000, 300_000, 1_200_000)
 _MODES = (0o644, 0o644, 0o664, 0o600, 0o444)
 _SAMPLE_NAMES = ("a", "b c", "d.1", "e", "f")
 _SHEET, _SHEET_SAMPLE_NAMES = "lanes.csv", ("wt", "wt_heat", "007", "NA", "b c")
-_FIRST_SEED_WITH_SHEET = 100
+_SEEDS_WITH_SHEET = range(100, 300)
+_FIRST_SEED_WITH_PITFALLS = 300
+"""The projects of earlier seeds stay as they are, because tests have chosen some of them."""
 _SHEET_FUNCTIONS = r"""
 rows() { tail -n +2 lanes.csv | tr -d '\r'; }
 distinct() { awk '!seen[$0]++'; }
@@ -56,6 +58,19 @@ class Source:
         return (self.text.encode() * (self.size_bytes // len(self.text) + 1))[: self.size_bytes]
 
 
+@dataclass(frozen=True)
+class Mistake:
+    """How a task is first written. Warrener must either give the results of the correct task, or stop with advice.
+
+    Attributes:
+        changes: The attributes in which that version differs from the correct `Task`, which is what bash runs.
+        advice: A regular expression for the error. It should match both the cause and what to add.
+    """
+
+    changes: dict[str, Any]
+    advice: str
+
+
 @dataclass
 class Task:
     """A command. Paths that end with a slash are directories, and a task with `SAMPLE` in its output is a map.
@@ -78,6 +93,7 @@ class Task:
         fields: Further fields of the task.
         loop: For a task over the sample sheet, the bash loop that does the same. It sets the variables and `inputs`,
             and calls `job`.
+        mistake: What is wrong with the task in the workflow, until the scenario removes it.
     """
 
     name: str
@@ -96,6 +112,7 @@ class Task:
     version: int = 1
     fields: dict[str, Any] = field(default_factory=dict)
     loop: str = ""
+    mistake: Mistake | None = None
 
     @property
     def is_map(self) -> bool:
@@ -132,7 +149,7 @@ class Project:
         self.publish: list[str] = []
         self._edit_count = 0
         self._files, self._directories = ["ref/table.txt"], ["ref/", "data/"]
-        self._has_sheet = seed >= _FIRST_SEED_WITH_SHEET
+        self._has_sheet = seed in _SEEDS_WITH_SHEET
         self._names = _SHEET_SAMPLE_NAMES if self._has_sheet else _SAMPLE_NAMES
         self._create_sources()
         if self._has_sheet:
@@ -152,7 +169,8 @@ class Project:
         its output and fail. No file has the prefix itself as its path, so the switches are not inputs.
         """
         tasks = {}
-        for task in self.tasks:
+        for correct in self.tasks:
+            task = replace(correct, **correct.mistake.changes) if correct.mistake else correct
             switch = f'"$S-{task.name}"{SAMPLE if task.is_map else ""}'
             debris = f"{task.output}debris" if task.output.endswith("/") else task.output
             fields = {
@@ -226,6 +244,8 @@ class Project:
             count = len(self.tasks)
             self._add_step()
             self._choose_published(self.tasks[count:])
+            for added in self.tasks[count:]:
+                added.mistake = None  # Only the first runs of a project may stop.
             return self.tasks[-1].name
         if choice < 0.5 and task.may_be_temporary:
             task.is_temporary = not task.is_temporary
@@ -379,6 +399,8 @@ class Project:
         steps += [self._add_file_reader] * 2 + [self._add_undeclared] * 2 + [self._add_update, self._add_times]
         steps += [self._add_consumer] * 4 + [self._add_search] * 2 + [self._add_unpacking, self._add_database]
         steps += [self._add_project_chain] * 3
+        if self.seed >= _FIRST_SEED_WITH_PITFALLS and self._random.random() < 0.6:
+            steps = [self._add_substitution, self._add_background_writer]
         self._random.choice(steps)(f"t{len(self.tasks)}")
 
     def _add(self, task: Task, *, is_readable: bool = True) -> None:
@@ -455,6 +477,52 @@ class Project:
             ]
         )
         self._add(Task(name, f"{command}\nchmod u+w {output}; echo $V >> {output}", output, [file]))
+
+    def _add_substitution(self, name: str) -> None:
+        """Add a job whose output comes from a process substitution, which may outlive bash."""
+        file, output = self._pick(self._files), f"{name}.out"
+        lines, delay_s = self._random.choice([(100, 0), (1_000_000, 0), (100, 0.5)])
+        data = f"{{ cksum < {file}; seq {lines}; echo $V; }}"
+        writer = self._random.choice(
+            [
+                f"{{ sleep {delay_s}; sort -r; }} > {output}",
+                f"sleep {delay_s}; sort -r | gzip -1n > {output}",
+                f"sort -r > {name}.tmp; sleep {delay_s}; cksum < {name}.tmp > {output}",
+                f"tee >(sleep {delay_s}; sort -r | cksum > {output}) > /dev/null",
+            ]
+        )
+        command = self._random.choice(
+            [
+                f"{data} | tee >({writer}) > /dev/null",
+                f"{data} > >({writer})",
+                f"write() {{ ({data} > >({writer})); }}; write",
+                f"export V; bash -c '{data} | tee >({writer}) > /dev/null'",
+                f"export V; bash -c '{data} | tee >({writer}) > /dev/null' & wait",
+                f"sleep 300 > /dev/null 2>&1 &\n{data} > >({writer})",
+                f"exec > >({writer}); {data}; sleep 1 &",
+            ]
+        )
+        self._add(Task(name, command, output, [file]))
+        if ".tmp" not in command:
+            self._allow_project(self.tasks[-1], 0.2)
+
+    def _add_background_writer(self, name: str) -> None:
+        """Add a job that writes its output with `&`, and may at first lack its `wait`."""
+        file, output = self._pick(self._files), f"{name}.out"
+        lines, delay_s = self._random.choice([(100, 0), (1_000_000, 0), (100, 0.5)])
+        data = f"{{ cksum < {file}; seq {lines}; sleep {delay_s}; echo $V; }}"
+        command = self._random.choice(
+            [
+                f"{data} > {output} &",
+                f"{data} | sort -r > {output} &",
+                f"{data} | tee {output} > /dev/null &",
+                f"(sleep {delay_s}; {data} > {output}) &",
+            ]
+        )
+        mistake = None
+        if self._random.random() < 0.6:
+            mistake = Mistake({"command": command}, rf"(?s){re.escape(output)}.*`wait`")
+        self._add(Task(name, f"{command}\nwait", output, [file], mistake=mistake))
 
     def _add_unpacking(self, name: str) -> None:
         file = self._pick(self._files)

@@ -7,9 +7,11 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import stat
 import subprocess
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -89,12 +91,22 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
                     pattern = path.replace(SAMPLE, sample)
                     assert _copy(pattern, outputs, work) or _copy(pattern, sources, work), f"{pattern} is missing"
                 script = task.script.replace(SAMPLE, shlex.quote(sample))
-                subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=work, check=True)
+                _run_bash(script, work)
                 assert _copy(output, work, outputs), f"{task.name} has not written {output}"
                 shutil.rmtree(work)
         for pattern in project.publish:
             _copy(pattern, outputs, results)
         return PlainResults(read_tree(results), [str(path.relative_to(outputs)) for path in outputs.rglob("*")])
+
+
+def _run_bash(script: str, directory: Path) -> None:
+    """Run a script until all of its processes have ended. A server must redirect its stderr, and is then killed."""
+    argv = ["bash", "-euo", "pipefail", "-c", script]
+    with subprocess.Popen(argv, cwd=directory, stderr=subprocess.PIPE, process_group=0) as process:
+        _, errors = process.communicate()
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    assert process.returncode == 0, errors
 
 
 def _run_loop(task: Task, sources: Path, outputs: Path, work: Path) -> None:
@@ -103,7 +115,7 @@ def _run_loop(task: Task, sources: Path, outputs: Path, work: Path) -> None:
         _copy(root, sources, work)
         _copy(root, outputs, work)
     job = re.sub(r"\{\{ (\w+) }}", r'"${\1[@]}"', f"mkdir -p ./{task.output.rpartition('/')[0]}\n{task.script}")
-    subprocess.run(["bash", "-euo", "pipefail", "-c", f"job() {{\n{job}}}\n{task.loop}"], cwd=work, check=True)
+    _run_bash(f"job() {{\n{job}}}\n{task.loop}", work)
     _copy(task.output.partition("{")[0], work, outputs)
     shutil.rmtree(work)
 

@@ -3,6 +3,7 @@
 The project is a Git repository with uncommitted work, in a directory that belongs to a group. Every run must succeed
 with the results of bash. The only exceptions are those in which bash has no result to compare with: a job was told to
 fail or edits its input, a source is missing, or a source changes during the run. The error must then name the cause.
+A task with a `Mistake` may also stop the first runs, with an error that says what to add.
 """
 
 from __future__ import annotations
@@ -94,6 +95,7 @@ class Scenario:
         try:
             with use_umask(self._umask):
                 self._create_project()
+                self._correct_mistakes()
                 self._run_step(self._random.choice([*faults, *[self._finish] * 5]))
                 for _ in range(2):
                     self._run_step(self._random.choice([*steps, *faults, *faults[-1:]]))
@@ -110,6 +112,23 @@ class Scenario:
     def _run_step(self, step: Callable[[], None]) -> None:
         self._note(step.__name__.removeprefix("_step").strip("_").replace("_", " "))
         step()
+
+    def _correct_mistakes(self) -> None:
+        """Run the workflow as it was first written, and follow the advice of each stop."""
+        while mistakes := [(task, task.mistake.advice) for task in self._project.tasks if task.mistake]:
+            command = self._run_workflow()
+            self._check_user_files()
+            if command.exit_code == 0:
+                self._note("mistake without effect")
+                self._compare()
+            else:
+                self._note("stop with advice")
+                mistakes = [(task, advice) for task, advice in mistakes if re.search(advice, command.output)]
+                if not mistakes:
+                    raise ViolationError("unexpected failure", command.output)
+            for task, _ in mistakes:
+                task.mistake = None
+            self._save()
 
     def _step_edit(self) -> None:
         for _ in range(self._random.randint(1, 2)):
