@@ -48,7 +48,7 @@ from warrener.files.manifest import (
     parse_entry,
 )
 from warrener.files.patterns import PathPatterns, glob_paths, is_selected, iter_parents
-from warrener.files.undeclared_files import make_room, replace_undeclared
+from warrener.files.undeclared_files import make_room, replace_undeclared, take_evicted_bytes
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.overlap import MIN_OVERLAPPED_BYTES, meanwhile
 from warrener.fs.safe_io import (
@@ -92,7 +92,7 @@ class WorkspacePlan(NamedTuple):
         support: The entries of `support/`.
         context: A text that `collect` returns unchanged.
         stores_manifests: Whether `collect` also stores the manifests, because the host's store is the run's own.
-        job: A file name that is the same in every run for a job with a private directory and these outputs.
+        job: A file name that is the same in every run for a job with this command, variables and inputs.
     """
 
     inputs: Sequence[Entry] = ()
@@ -124,6 +124,7 @@ class CollectedOutputs(NamedTuple):
         discarded_count: The number of all of those.
         changed: The absolute paths of the inputs that the job has read in place, and that have changed since it began.
         context: The `context` of the plan.
+        evicted_bytes: The size of the undeclared files of earlier jobs that were recently deleted to make room.
         input_manifest: With `stores_manifests`, the digest of the manifest of the plan's inputs, if it has any.
         output_manifest: Likewise for `entries`, if the job declares its outputs. `from_json` leaves both out.
     """
@@ -133,6 +134,7 @@ class CollectedOutputs(NamedTuple):
     discarded_count: int = 0
     changed: Sequence[str] = ()
     context: str = ""
+    evicted_bytes: int = 0
     input_manifest: str = ""
     output_manifest: str = ""
 
@@ -145,6 +147,7 @@ class CollectedOutputs(NamedTuple):
             int(fields[2]),
             [*map(str, fields[3])],
             str(fields[4]),
+            int(fields[5] or 0) if fields[5:] else 0,  # Earlier versions have an empty text here, or nothing.
         )
 
 
@@ -157,6 +160,8 @@ class FailedOutputs(NamedTuple):
         tails: The last lines of the requested files, by name.
         host: The host that has `directory`, unless that is the job's.
         values: The stored values of a function's exception, whose contents are now in the store of the job's host.
+        size_bytes: The size of the files in `directory`.
+        dropped: The first few of the files for which there was no room.
     """
 
     directory: str = ""
@@ -164,6 +169,8 @@ class FailedOutputs(NamedTuple):
     tails: dict[str, str] = {}  # noqa: RUF012 - it is never modified
     host: str = ""
     values: Sequence[Entry] = ()
+    size_bytes: int = 0
+    dropped: Sequence[str] = ()
 
 
 class _Placed(NamedTuple):
@@ -379,6 +386,7 @@ class Workspace:
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
             scan.check_delivered_inputs()
             collected = scan.run(f"{self._real_dir}/results")
+            collected = collected._replace(evicted_bytes=take_evicted_bytes(self._site))
             origins = scan.origins
             self._check_for_purge(placed.plan, collected)
             if origins:
@@ -462,7 +470,7 @@ class Workspace:
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files and name not in stored
             if get_stamp(stats).rpartition(" ")[0] not in given  # The job may have renamed an input.
         }
-        is_kept = False
+        kept = set[str]()
         is_full = shutil.disk_usage(self.directory).free < _LAST_FREE_BYTES
         with suppress(OSError):  # If the quota runs out on the way, the logs matter more than the large files.
             for name in sorted(sizes, key=sizes.__getitem__) if any(sizes.values()) else ():
@@ -470,13 +478,15 @@ class Workspace:
                     break
                 (kept_dir / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 _link_or_copy(job_dir / name, kept_dir / name)
-                is_kept = True
+                kept.add(name)
         ends = {name: _read_end(job_dir / name) for name in tails if name in sizes or name in stored}
         return FailedOutputs(
-            str(kept_dir.absolute()) if is_kept else "",
+            str(kept_dir.absolute()) if kept else "",
             sorted(sizes)[:_MAX_LISTED_NAMES],
             ends,
             values=values,
+            size_bytes=sum(sizes[name] for name in kept),
+            dropped=sorted(name for name in sizes if sizes[name] and name not in kept)[:_MAX_LISTED_NAMES],
         )
 
     def _store_exception_values(self) -> list[Entry]:

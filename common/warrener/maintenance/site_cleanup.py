@@ -26,6 +26,7 @@ from warrener.files.run_directory import (
     refresh_run_directory,
     update_run_directory,
 )
+from warrener.files.undeclared_files import prune_index
 from warrener.files.workspace import open_store
 from warrener.fs.cancellation import raise_if_cancelled
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file
@@ -168,6 +169,7 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
         cleanup.delete("second copies of stored files", [path], float("inf"))
     if not plan.is_dry_run:
         delete_stale_records(site, plan.decided_s)
+        prune_index(site, plan.spared_s)
         for directory in (site.work_dir, site.failed_dir, site.attempts_dir, site.environments_dir):
             if empty_trash(directory, raise_if_cancelled):
                 cleanup.result.errors.append(f"{directory}/.trash-* has a mount or another owner; remove it as root")

@@ -178,7 +178,9 @@ class PodHost:
 
         failed = await run_in_thread(keep)
         values = [entry._replace(is_in_project=False) for entry in report.values]
-        return failed._replace(written=report.written, host=self._worker_host, values=values)
+        downloaded = {entry.path for entry in report.kept if entry.key not in missing}
+        dropped = [*failed.dropped, *(name for name in report.written if name not in downloaded)]
+        return failed._replace(written=report.written, host=self._worker_host, values=values, dropped=dropped)
 
     async def remove(self, ref: AttemptRef) -> None:
         # The collector and the site cleanup remove anything that is left.

@@ -151,14 +151,19 @@ def test_dry_run_foresees_both_stops_in_the_project(tmp_path: Path, terminal: Te
     assert (tmp_path / "total").read_text().split() == ["3", "2"]
 
 
-def test_undeclared_files_stay_until_their_job_runs_again(tmp_path: Path, terminal: Terminal) -> None:
+def test_undeclared_files_stay_until_an_equal_job_replaces_them_or_a_cleanup(
+    tmp_path: Path, terminal: Terminal
+) -> None:
     task = {"outputs": "score", "shell": "echo 1 > score; echo {{ params.n }} > model"}
     write_workflow(tmp_path, {"train": task}, params={"n": 0})
-    for n in "12":
-        terminal.check_output("run", "w.yaml", "-p", f"n={n}")
-        [kept] = (path for path in tmp_path.glob("state/*/failed/*/*/*") if "undeclared" not in path.parts)
-        assert (kept.name, kept.read_text()) == ("model", f"{n}\n")
-    assert str(kept.parent) in terminal.run("logs", "last/train").stderr
+    for n in "122":
+        terminal.check_output("run", "w.yaml", "--force", "-p", f"n={n}")
+    kept = [path for path in tmp_path.glob("state/*/failed/*/*/model") if "undeclared" not in path.parts]
+    kept.sort(key=Path.read_text)
+    assert [path.read_text() for path in kept] == ["1\n", "2\n"]
+    assert str(kept[1].parent) in terminal.run("logs", "last/train").stderr
+    terminal.check_output("clean", "--yes")
+    assert [path.exists() for path in kept] == [False, True]
 
 
 def test_stopping_the_server_puts_old_outputs_back(tmp_path: Path) -> None:

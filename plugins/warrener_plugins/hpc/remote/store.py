@@ -347,12 +347,14 @@ class SshJobHost:
     async def keep_failed(self, ref: AttemptRef, project: str, tails: Collection[str]) -> FailedOutputs:
         fields = await self._connection.call(_ANYTHING, "keep_failed", ref=ref, project=project, tails=[*tails])
         with translate_protocol_errors():
-            directory, written, ends, _, values = fields
+            directory, written, ends, _, values, size_bytes, dropped = fields
             return FailedOutputs(
                 str(self.site.get_failed_dir(ref)) if directory else "",
                 [str(name)[:_MAX_PATH_CHARS] for name in written[:_MAX_BATCH_KEYS]],
                 {name: str(ends[name])[-_MAX_TAIL_CHARS:] for name in tails if name in ends},
                 values=[Entry(*parse_entry(entry)[:8]) for entry in values],
+                size_bytes=int(size_bytes),
+                dropped=[str(name)[:_MAX_PATH_CHARS] for name in dropped[:_MAX_BATCH_KEYS]],
             )
 
     async def remove(self, ref: AttemptRef) -> None:

@@ -67,10 +67,14 @@ from warrener_services.job_submission.files.input_examination import (
 )
 from warrener_services.job_submission.files.job_storage import JobStorage
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.files.undeclared_notices import (
+    UndeclaredTotals,
+    compute_job_key,
+    describe_eviction,
+)
 from warrener_services.job_submission.inputs.absent_files import add_absent_files, digest_absent_files
 from warrener_services.job_submission.inputs.pattern_matches import Matches, find_matches
 from warrener_services.job_submission.project.old_outputs import check_stale_inputs
-from warrener_services.job_submission.project.output_makers import hash_name
 from warrener_services.job_submission.project.output_swap import OutputSwaps, describe_job
 
 T = TypeVar("T")
@@ -123,6 +127,10 @@ class JobFiles(JobStorage):
     @cached_property
     def examiner(self) -> InputExaminer:
         return InputExaminer(self)
+
+    @cached_property
+    def _undeclared_totals(self) -> UndeclaredTotals:
+        return UndeclaredTotals()
 
     async def wait_for_reserve(self, report_wait: WaitReporter) -> None:
         """Wait until this host's disk has room for a job. Many small ones would otherwise use up its reserve."""
@@ -218,7 +226,7 @@ class JobFiles(JobStorage):
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
             stores_manifests=stores_manifests,
-            job=hash_name(json.dumps([dispatch.project, spec.directory, describe_job(dispatch).task, spec.outputs])),
+            job=compute_job_key(dispatch, resolved.digest) if spec.outputs and selected.project_dir is None else "",
             writable=[]
             if spec.outputs
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
@@ -349,12 +357,17 @@ class JobFiles(JobStorage):
             project_dir = await run_in_thread(self.get_project_dir, spec)
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
             assignment.is_uncacheable |= any(path not in own for path in collected.changed)
+        if collected.evicted_bytes:
+            warnings.append(describe_eviction(collected.evicted_bytes))
         if collected.discarded:
-            await self._keep_undeclared(assignment, spec, collected)
+            warnings += await self._keep_undeclared(assignment, spec, collected)
         return warnings
 
-    async def _keep_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, collected: CollectedOutputs) -> None:
-        """Keep the other files that a successful job has written, and say where in its log."""
+    async def _keep_undeclared(
+        self, assignment: AssignedAttempt, spec: JobSpec, collected: CollectedOutputs
+    ) -> list[str]:
+        """Keep the other files that a successful job has written, say where in its log, and return warnings."""
+        warnings = []
         names = format_names(collected.discarded, collected.discarded_count)
         note = f"discarded {names}; only files and links to them are kept"
         if spec.outputs:
@@ -362,9 +375,11 @@ class JobFiles(JobStorage):
                 kept = await self.host.keep_failed(assignment.ref, assignment.dispatch.project, ())
             host = kept.host or ("" if self.host.is_local else self.host.name)
             place = " on ".join(filter(None, [kept.directory, host]))
-            note = f"kept {names} in {place} until this job runs again" if kept.directory else f"discarded {names}"
+            note = f"kept {names} in {place} until a cleanup" if kept.directory else f"discarded {names}"
             note += "; to make a file a result, add it to outputs"
+            warnings = self._undeclared_totals.add(assignment.dispatch.run, collected, kept, host)
         assignment.log("stderr", f"note: {note}\n")
+        return warnings
 
     async def touch(self, assignment: AssignedAttempt, request: TouchRequest, env: Mapping[str, str]) -> None:
         """Set `assignment.files` as if a job had just read its inputs, and had written the outputs that exist."""
