@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 
-from warrener.core.system.base import IS_PORTABLE, list_numbered_entries, read_kernel_file
+from warrener.core.system.base import PROC_DIR, list_numbered_entries, read_kernel_file
 
 # mypy: warn-unreachable=False, disable-error-code="redundant-expr"
-
-if IS_PORTABLE:
-    import subprocess
 
 _LSOF_TIMEOUT_S = 30.0
 
@@ -32,7 +30,7 @@ class OpenFile:
 
 def list_open_files(pids: list[int]) -> dict[int, dict[int, OpenFile]]:
     """Return the pipes and regular files of each process by their descriptors, as far as this user may inspect them."""
-    if IS_PORTABLE and pids:
+    if sys.platform == "darwin" and pids:
         return _list_with_lsof(pids)
     return {pid: _list_in_proc(pid) for pid in pids}
 
@@ -45,8 +43,8 @@ def read_file_position(pid: int, descriptor: int) -> int:
 
 def _list_in_proc(pid: int) -> dict[int, OpenFile]:
     files = {}
-    for descriptor in list_numbered_entries(f"/proc/{pid}/fd"):
-        link = f"/proc/{pid}/fd/{descriptor}"
+    for descriptor in list_numbered_entries(f"{PROC_DIR}/{pid}/fd"):
+        link = f"{PROC_DIR}/{pid}/fd/{descriptor}"
         try:
             is_writable = bool(os.lstat(link).st_mode & stat.S_IWUSR)  # The link shows how the file was opened.
             status = os.stat(link)
@@ -60,6 +58,8 @@ def _list_in_proc(pid: int) -> dict[int, OpenFile]:
 
 def _list_with_lsof(pids: list[int]) -> dict[int, dict[int, OpenFile]]:
     """Ask `lsof`, which is a part of macOS. psutil knows neither pipes nor modes of access there."""
+    import subprocess  # A runner on Linux starts without it.
+
     argv = ["lsof", "-n", "-P", "-w", "-F", "0fatdDin", "-p", ",".join(map(str, pids))]
     env = {"PATH": "/usr/sbin:/usr/bin:/bin"}
     done = subprocess.run(argv, env=env, capture_output=True, timeout=_LSOF_TIMEOUT_S, check=False)  # noqa: S603
