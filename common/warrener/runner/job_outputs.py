@@ -33,6 +33,15 @@ class JobOutputs:
             if stat.S_ISREG(status.st_mode) and name not in logs and not name.endswith(LOG_SUFFIX)
         }
 
+    def list_passed_on_files(self) -> dict[tuple[int, int], str]:
+        """Return the same for the files that a job without declared outputs passes on from its private directory."""
+        found = self._walk(".") if "." in self._get_records("result_dir") else ()
+        return {
+            (status.st_dev, status.st_ino): os.path.normpath(name)
+            for name, status in found
+            if stat.S_ISREG(status.st_mode) and not name.endswith((LOG_SUFFIX, "/nohup.out"))
+        }
+
     def sync(self) -> None:
         """Flush the outputs and the directories that lead to them. Raises `OSError` on failure."""
         found = dict(self._iter_declared())

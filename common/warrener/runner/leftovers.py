@@ -172,6 +172,7 @@ class Leftovers:
         for pid, status in others.items():
             for descriptor, file in self._files[pid].items():
                 output = self._find_output(file) if file.is_writable else None
+                output = output or (self._find_passed_on(pid, file) if descriptor == 1 else None)
                 if output is None:
                     continue
                 # `kill` ends a loop that has written the file, but not the `sleep` for which the loop was waiting.
@@ -192,6 +193,13 @@ class Leftovers:
                 self._guarded.update((other.identity, None) for other in files.values())
             self._guarded.update(self._outputs.list_guarded_files())
         return self._guarded[file.identity]
+
+    def _find_passed_on(self, pid: int, stdout: OpenFile) -> str | None:
+        """Return the undeclared result that is a process's standard output. With its errors, a file is a log."""
+        stderr = self._get_file(pid, 2)
+        if self._outputs is None or stdout.is_pipe or (stderr is not None and stderr.identity == stdout.identity):
+            return None
+        return self._outputs.list_passed_on_files().get(stdout.identity)
 
     def _get_file(self, pid: int, descriptor: int) -> OpenFile | None:
         return self._files.get(pid, {}).get(descriptor)

@@ -158,6 +158,14 @@ async def test_background_writer_fails_the_job(start, target, script, output, na
     )
 
 
+@pytest.mark.parametrize(
+    ("redirection", "stop_reason"), [("> out", "rejected"), ("> out 2>&1", None), ("> a.log", None)]
+)
+async def test_background_writer_of_a_job_without_outputs(start, target, redirection, stop_reason):
+    started = await start(f"sleep 300 {redirection} &", outputs=[], result_dirs=["."])
+    assert (await wait_for_end(target, started)).stop_reason == stop_reason
+
+
 async def test_after_command_learns_of_a_background_writer_and_cannot_hide_it(start, target):
     started = await start("sleep 300 > out &", after=AfterCommand(shell("echo $WARRENER_MAIN_STATE")))
     assert (await wait_for_end(target, started)).stop_reason == "rejected"
