@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 SAMPLE = "{{ sample }}"
+INPUTS = "{{ inputs }}"
 TOOL_SCRIPT = "tool/build.sh"
 """The only tracked file of `tool/`, which is a Git repository inside the project's."""
 LARGE_BYTES = 17 * 2**20
@@ -15,6 +16,10 @@ _SIZES_BYTES = (0, 1, 300, 300, 300, 5_000, 300_000, 1_200_000)
 _MODES = (0o644, 0o644, 0o664, 0o600, 0o444)
 _SAMPLE_NAMES = ("a", "b c", "d.1", "e", "f")
 _SHEET, _SHEET_SAMPLE_NAMES = "lanes.csv", ("wt", "wt_heat", "007", "NA", "b c")
+_NESTED_SOURCES = (
+    "nested/a.csv", "nested/b.txt", "nested/2026/a b.csv", "nested/2026/may/a.csv", "nested/2026/may/c.csv",
+    "nested/.old/a.csv",
+)  # fmt: skip
 _SEEDS_WITH_SHEET = range(100, 300)
 _FIRST_SEED_WITH_PITFALLS = 300
 """The projects of earlier seeds stay as they are, because tests have chosen some of them."""
@@ -193,7 +198,7 @@ class Project:
     def edit_source(self) -> str:
         """Change one source file that a task reads, and return its path."""
         random = self._random
-        read = tuple(path.partition("{")[0] for task in self.tasks for path in (*task.inputs, *task.undeclared))
+        read = tuple(re.split(r"[{*]", path)[0] for task in self.tasks for path in (*task.inputs, *task.undeclared))
         path = random.choice([path for path in self.sources if path.startswith(read)] or ["ref/table.txt"])
         old = self.sources[path]
         if path == _SHEET:
@@ -400,7 +405,7 @@ class Project:
         steps += [self._add_consumer] * 4 + [self._add_search] * 2 + [self._add_unpacking, self._add_database]
         steps += [self._add_project_chain] * 3
         if self.seed >= _FIRST_SEED_WITH_PITFALLS and self._random.random() < 0.6:
-            steps = [self._add_substitution, self._add_background_writer]
+            steps = [self._add_substitution, self._add_background_writer, self._add_deep_reader, self._add_lister]
         self._random.choice(steps)(f"t{len(self.tasks)}")
 
     def _add(self, task: Task, *, is_readable: bool = True) -> None:
@@ -523,6 +528,43 @@ class Project:
         if self._random.random() < 0.6:
             mistake = Mistake({"command": command}, rf"(?s){re.escape(output)}.*`wait`")
         self._add(Task(name, f"{command}\nwait", output, [file], mistake=mistake))
+
+    def _add_nested_sources(self) -> None:
+        for path in _NESTED_SOURCES:
+            if path not in self.sources:
+                self.sources[path] = self._draw_source(path)
+
+    def _add_deep_reader(self, name: str) -> None:
+        """Add a job that reads a pattern with `**`, over sources or over the outputs of a job before it."""
+        self._add_nested_sources()
+        pattern = self._random.choice(["nested/**/*.csv", "nested/**/a*.csv", "nested/*/**/*.csv", "nested/**/may/*"])
+        if self._random.random() < 0.4:
+            tree = f"{name}tree"
+            command = f"mkdir -p {tree}/a/b$V {tree}/.c; cksum < {(file := self._pick(self._files))} | "
+            command += f"tee {tree}/x.csv {tree}/a/x.txt {tree}/.c/x.csv > {tree}/a/b$V/x.csv"
+            self._add(Task(tree, command, f"{tree}/", [file]), is_readable=False)
+            pattern = f"{tree}/**/*.csv"
+        self._add(Task(name, f"{{ cksum {INPUTS}; echo $V; }} > {name}.out", f"{name}.out", [pattern]))
+        self._allow_project(self.tasks[-1], 0.3)
+
+    def _add_lister(self, name: str) -> None:
+        """Add a job whose Python code lists a directory, which it may at first not declare."""
+        self._add_nested_sources()
+        listing, entry = self._random.choice(
+            [
+                ('glob.glob("nested/*.csv")', "nested/*.csv"),
+                ('glob.glob(os.path.join("nested", "**", "*.csv"), recursive=True)', "nested/**/*.csv"),
+                ('Path("nested").rglob("*.csv")', "nested/"),
+                ('(Path() / "nested" / "2026").iterdir()', "nested/2026/"),
+                ('(f"nested/{name}" for name in os.listdir("nested"))', "nested/"),
+                ('(f"{root}/{name}" for root, _, names in os.walk("nested") for name in names)', "nested/"),
+            ]
+        )
+        sizes = f"[(str(path), os.path.isfile(path) and os.path.getsize(path)) for path in sorted({listing})]"
+        code = f"import glob, os; from pathlib import Path; print({sizes})"
+        mistake = Mistake({"inputs": ["ledger.txt"]}, r"(?s)lists\s+nested.*add\s+to\s+its\s+inputs")
+        command = f"{{ python3 -S -c '{code}'; echo $V; }} > {name}.out"
+        self._add(Task(name, command, f"{name}.out", [entry], mistake=mistake if self._random.random() < 0.6 else None))
 
     def _add_unpacking(self, name: str) -> None:
         file = self._pick(self._files)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.reference.files.generator import SAMPLE, TOOL_SCRIPT, Project, Source, Task
+from tests.reference.files.generator import INPUTS, SAMPLE, TOOL_SCRIPT, Project, Source, Task
 
 
 class FileState(NamedTuple):
@@ -91,7 +91,7 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
                     pattern = path.replace(SAMPLE, sample)
                     assert _copy(pattern, outputs, work) or _copy(pattern, sources, work), f"{pattern} is missing"
                 script = task.script.replace(SAMPLE, shlex.quote(sample))
-                _run_bash(script, work)
+                _run_bash(script.replace(INPUTS, " ".join(task.inputs)), work)
                 assert _copy(output, work, outputs), f"{task.name} has not written {output}"
                 shutil.rmtree(work)
         for pattern in project.publish:
@@ -101,7 +101,7 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
 
 def _run_bash(script: str, directory: Path) -> None:
     """Run a script until all of its processes have ended. A server must redirect its stderr, and is then killed."""
-    argv = ["bash", "-euo", "pipefail", "-c", script]
+    argv = ["bash", "-O", "globstar", "-euo", "pipefail", "-c", script]
     with subprocess.Popen(argv, cwd=directory, stderr=subprocess.PIPE, process_group=0) as process:
         _, errors = process.communicate()
     with suppress(ProcessLookupError):

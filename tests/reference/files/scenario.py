@@ -360,7 +360,7 @@ class Scenario:
         self._written = files
         for task in self._project.tasks:
             if task.works_in_project:
-                self._project_paths |= {path.partition("{")[0] for path in (task.output, *task.inputs)}
+                self._project_paths |= {re.split(r"[{*]", path)[0] for path in (task.output, *task.inputs)}
         self._project_paths -= {"data/"}
 
     def _create_project(self) -> None:

@@ -33,7 +33,7 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
         pytest.param([5], id="rerun-and-deleted-results", marks=pytest.mark.slow),
         pytest.param([2], id="large-files-and-databases", marks=pytest.mark.slow),
         pytest.param([12], id="git-and-killed-server", marks=pytest.mark.slow),
-        pytest.param([300, 301], id="substitutions-and-background-writers", marks=pytest.mark.slow),
+        pytest.param([300, 301], id="background-processes-and-nested-files", marks=pytest.mark.slow),
     ],
 )
 def test_results_equal_those_of_plain_bash(seeds: list[int]) -> None:
