@@ -6,7 +6,7 @@ copied before the first one is renamed to its place, so a full disk leaves the e
 delivery completes it.
 
     <project>/.warrener/delivered/<hash of the destination>.json    the record, with a `.lock` beside it
-    <project>/.warrener/backups/<time>/                             the files that were in the way
+    <project>/.warrener/backups/<time>/                             the files that were in the way, each with a final `~`
 """
 
 from __future__ import annotations
@@ -157,9 +157,9 @@ class Delivery:
             found = self._inspect(name)
             if found and found.digest and not self._record.has_written(found) and self._store.find_missing([found.key]):
                 backup = self._state_dir / self._backup_name / name
-                with _open_path(backup.parent, create=True):
+                with _open_path(backup.parent, create=True) as backup_fd:
                     shutil.copy2(found.source, backup, follow_symlinks=False)
-                self.backups[name] = backup
+                    self.backups[name] = backup.with_name(add_backup_suffix(backup.name, backup_fd))
 
     def _load(self) -> None:
         with (
@@ -305,6 +305,7 @@ class Delivery:
                 create_private_subdirectory(state_dir, "backups")
                 with _open_path(backup.parent, create=True) as backup_fd:
                     os.rename(name, backup.name, src_dir_fd=dir_fd, dst_dir_fd=backup_fd)
+                    backup = backup.with_name(add_backup_suffix(backup.name, backup_fd))
             except OSError as error:
                 if error.errno != errno.EXDEV or state_dir is nearby:
                     raise
@@ -450,6 +451,25 @@ def create_private_subdirectory(state_dir: Path, name: str) -> None:
 def new_backup_name() -> str:
     """Return the path of a new directory of backups in a state directory."""
     return f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+
+
+def add_backup_suffix(name: str, dir_fd: int) -> str:
+    """Append `~` to the name of a backup, or to those of all files in it, and return its name.
+
+    Backups lie below the project, where a job's search for `*.csv` would otherwise find them. A name that cannot be
+    changed stays as it is.
+    """
+    with suppress(OSError):
+        if not stat.S_ISDIR(os.lstat(name, dir_fd=dir_fd).st_mode):
+            new_name = f"{name}~"
+            while os.access(new_name, os.F_OK, dir_fd=dir_fd, follow_symlinks=False):
+                new_name += "~"
+            os.rename(name, new_name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
+            return new_name
+        with open_directory(name, parent_fd=dir_fd) as inner_fd:
+            for child in sorted(os.listdir(inner_fd), reverse=True):  # `a~` must make room for `a`.
+                add_backup_suffix(child, inner_fd)
+    return name
 
 
 def _get_record_name(directory: Path, project_dir: Path) -> str:

@@ -28,7 +28,7 @@ import posixpath
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from pathlib import Path
@@ -93,6 +93,7 @@ class WorkspacePlan(NamedTuple):
         context: A text that `collect` returns unchanged.
         stores_manifests: Whether `collect` also stores the manifests, because the host's store is the run's own.
         job: A file name that is the same in every run for a job with this command, variables and inputs.
+        places: The real target of each symbolic link in `project_dir` through which the job writes an output.
     """
 
     inputs: Sequence[Entry] = ()
@@ -107,6 +108,7 @@ class WorkspacePlan(NamedTuple):
     optional: Sequence[str] = ()
     stores_manifests: bool = False
     job: str = ""
+    places: dict[str, str] = {}  # noqa: RUF012 - it is never modified
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -607,7 +609,8 @@ class _OutputScan:
         for pattern in self._plan.outputs:
             for name in (".", *reversed([*iter_parents(pattern)])):
                 _refresh(f"{self._job_dir}/{name}")
-        for name, path, stats in iter_project_files(Path(self._job_dir), self._plan.outputs):
+        places = select_intact_places(Path(self._job_dir), self._plan.places)
+        for name, path, stats in iter_project_files(Path(self._job_dir), self._plan.outputs, places):
             self._add(name, path, _refresh(path) or stats)
         self._entries = [entry._replace(is_in_project=True) for entry in self._entries]
 
@@ -729,7 +732,8 @@ class _OutputScan:
 
     def _is_own(self, real_path: Path) -> bool:
         """Return whether a path is one of the job's own files or inputs. It may be unable to read any others."""
-        return real_path.is_relative_to(self._root) or str(real_path) in self._input_paths
+        roots = (self._root, *self._plan.places.values())
+        return any(map(real_path.is_relative_to, roots)) or str(real_path) in self._input_paths
 
     @cached_property
     def _root(self) -> Path:
@@ -766,16 +770,42 @@ def _list_downloads(inputs: Sequence[Entry]) -> set[str]:
     return {name for path in paths for name in (path, *iter_parents(path))}
 
 
-def iter_project_files(directory: Path, patterns: Iterable[str]) -> Iterator[tuple[str, Path, os.stat_result]]:
-    """Yield the name, path and status of what patterns select in a directory. No symbolic link may lead out of it."""
+def select_intact_places(directory: Path, places: dict[str, str]) -> dict[str, str]:
+    """Return those of some `WorkspacePlan.places` whose links still lead to the same targets."""
+    return {name: target for name, target in places.items() if os.path.realpath(directory / name) == target}
+
+
+def iter_project_files(
+    directory: Path, patterns: Iterable[str], places: Container[str] | None = None
+) -> Iterator[tuple[str, Path, os.stat_result]]:
+    """Yield the name, path and status of what patterns select in a directory.
+
+    A symbolic link is not followed unless it is among the `places`, which by default are the patterns themselves.
+    """
     for pattern in patterns:
         for match in glob_paths(directory, pattern):
             name = str(match.relative_to(directory))
             if is_selected(name, pattern):
                 path = match.parent.resolve() / match.name
-                yield name, path, path.lstat()
-                if stat.S_ISDIR(path.lstat().st_mode):
-                    yield from ((f"{name}/{child}", path / child, stats) for child, stats in _walk(path))
+                yield from _iter_tree(name, path, [pattern] if places is None else places)
+
+
+def _iter_tree(name: str, path: Path, places: Container[str]) -> Iterator[tuple[str, Path, os.stat_result]]:
+    stats = path.lstat()
+    is_place = stat.S_ISLNK(stats.st_mode) and name in places
+    if is_place:
+        if not os.path.exists(path):
+            return
+        path = path.resolve()
+        stats = path.lstat()
+    yield name, path, stats
+    for child, child_stats in _walk(path) if stat.S_ISDIR(stats.st_mode) else ():
+        if is_place and child.partition("/")[0] == ".warrener":  # It has the old outputs of that place.
+            continue
+        if stat.S_ISLNK(child_stats.st_mode):
+            yield from _iter_tree(f"{name}/{child}", path / child, places)
+        else:
+            yield f"{name}/{child}", path / child, child_stats
 
 
 def _walk(

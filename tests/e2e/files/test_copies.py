@@ -190,4 +190,4 @@ def test_job_in_the_project_names_stale_matches_and_saves_an_edited_result(
     assert (tmp_path / "all").read_text() == "a\n"
     (tmp_path / "all").write_text("edited")
     terminal.check_output("run", "w.yaml")
-    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/all")] == ["edited"]
+    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/all~")] == ["edited"]

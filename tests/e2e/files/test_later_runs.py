@@ -55,7 +55,7 @@ def test_run_replaces_only_what_its_own_jobs_produce(tmp_path: Path, terminal: T
     assert "Not from this run: results/parts/b/12.txt" in result.stdout + result.stderr
     assert list_files(tmp_path / "results") == before - {"parts/a/34.txt", "plots/a/34.txt"}
     backups = {name.partition("/")[2] for name in list_files(tmp_path / ".warrener/backups")}
-    assert backups == ({"plots/a/34.txt"} if chain else set())
+    assert backups == ({"plots/a/34.txt~"} if chain else set())
 
 
 def test_item_with_a_pattern_replaces_only_its_own_files(tmp_path: Path, terminal: Terminal) -> None:
@@ -123,7 +123,7 @@ def test_mirror_moves_an_only_copy_to_the_backups(tmp_path: Path, terminal: Term
     terminal.check_output("run", "w.yaml")
     terminal.check_output("run", "w.yaml", "-p", 'samples=["b"]')
     assert list_files(tmp_path / "out") == {"b"}
-    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/out/a")] == ["a\n"]
+    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/out/a~")] == ["a\n"]
 
 
 def test_dry_run_foresees_both_stops_in_the_project(tmp_path: Path, terminal: Terminal) -> None:

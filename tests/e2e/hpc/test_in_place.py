@@ -50,7 +50,7 @@ def write_chain(project: Project, before: str = "true", **fields: object) -> Non
 
 
 def read_backups(directory: Path, name: str) -> list[str]:
-    return sorted(path.read_text() for path in directory.glob(f".warrener/backups/*/{name}"))
+    return sorted(path.read_text() for path in directory.glob(f".warrener/backups/*/{name}~"))
 
 
 def test_only_changes_are_sent_and_only_final_outputs_come_back(project: Project) -> None:

@@ -131,7 +131,7 @@ def test_pipeline_uploads_what_it_needs_and_publishes_locally(warrener: Warrener
     assert "Uploading" not in output
     assert "moved your version of total.txt" in output
     assert (results / "total.txt").read_text() == "4\n"
-    assert [path.read_text() for path in project.glob(".warrener/backups/*/total.txt")] == ["my notes"]
+    assert [path.read_text() for path in project.glob(".warrener/backups/*/total.txt~")] == ["my notes"]
 
 
 @pytest.mark.slow

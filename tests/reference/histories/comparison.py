@@ -77,5 +77,5 @@ def compare(pipeline: Pipeline, seen: Observation, counts: Counter[str]) -> list
 
 def _is_retired(pipeline: Pipeline, path: str, seen: Observation) -> bool:
     source = pipeline.get_split_file(path)
-    is_saved = any(name.endswith(f"/{path}") and text == seen.before[path] for name, text in seen.backups.items())
+    is_saved = any(name.endswith(f"/{path}~") and text == seen.before[path] for name, text in seen.backups.items())
     return source is not None and source not in seen.bash.keys() & seen.snakemake.keys() and is_saved

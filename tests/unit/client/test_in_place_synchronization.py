@@ -169,7 +169,7 @@ def test_edit_on_the_host_after_the_comparison_is_kept_and_finished_transfers_co
     write(sides.here, {"a": "1"})
     sides.send("remote-files")
     assert read(sides.there) == read(sides.here) == {"a": "1", "b": "theirs", "c": "2"}
-    assert read_backups(sides.here) == {"b": "2"}
+    assert read_backups(sides.here) == {"b~": "2"}
 
 
 def test_next_transfer_removes_the_partial_file_of_a_killed_one(sides: Directories) -> None:
@@ -200,7 +200,7 @@ def test_file_that_has_vanished_from_a_requested_directory_goes_to_the_backups(s
     (sides.there / "out/c").unlink()
     write(sides.here, {"out/c": "mine"})
     sides.receive("out")
-    assert (read(sides.here), read_backups(sides.here)) == ({"out/a": "1", "out/c": "mine"}, {"out/b": "2"})
+    assert (read(sides.here), read_backups(sides.here)) == ({"out/a": "1", "out/c": "mine"}, {"out/b~": "2"})
 
 
 def test_results_stay_here_if_the_host_has_lost_them(sides: Directories) -> None:

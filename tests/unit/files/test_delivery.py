@@ -147,7 +147,7 @@ def test_directory_is_backed_up_after_an_edited_result_in_it(project: Project) -
     backups = project.publish({"out/a": "2"}, 2).backups
     assert read(project.results) == {"out/a": "2"}
     assert backups["out/a/result"].read_text() == "edited"
-    assert read(backups["out/a"]) == {"notes": "mine"}
+    assert read(backups["out/a"]) == {"notes~": "mine"}
 
 
 def test_git_ignores_the_record_in_a_project_without_its_own_server(project: Project) -> None:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from warrener.client.in_place.comparison import ABSENT, NOT_A_FILE
 from warrener.config.state_directory import STATE_DIR_NAME
-from warrener.files.delivery import create_private_subdirectory, new_backup_name
+from warrener.files.delivery import add_backup_suffix, create_private_subdirectory, new_backup_name
 from warrener.files.digests import get_stamp, read_chunks
 from warrener.files.manifest import is_inner_path
 from warrener.files.patterns import iter_parents
@@ -197,6 +197,8 @@ class ProjectTree:
             backup = backup.with_name(f"{backup.name}~")
         backup.parent.mkdir(parents=True, exist_ok=True)
         shutil.move(self.root / name, backup)
+        with open_directory(backup.parent.resolve()) as dir_fd:
+            add_backup_suffix(backup.name, dir_fd)
 
     def _inspect(self, path: Path) -> FileState:
         if not os.path.lexists(path):

@@ -92,6 +92,7 @@ from warrener_services.job_submission.project.old_outputs import (
     list_outdated_deliveries,
 )
 from warrener_services.job_submission.project.output_makers import Maker
+from warrener_services.job_submission.project.output_places import OutputPlaces
 from warrener_services.job_submission.project.output_swap import check_complete
 from warrener_services.job_submission.project.publishing_forecast import ForecastRequest, forecast_publishing
 from warrener_services.job_submission.project.touched_outputs import list_project_outputs, select_touched_outputs
@@ -358,7 +359,7 @@ class InputExaminer:
             previous = (await files.load_manifests([digest] if digest else [])).get(digest, previous)
         project_dir = await run_in_thread(self._files.get_project_dir, spec)
         if project_dir is not None:
-            await run_in_thread(check_complete, project_dir, spec, task)
+            await run_in_thread(check_complete, project_dir, spec, task, OutputPlaces(project_dir, spec, reader.access))
         return await run_in_thread(select_touched_outputs, spec, request, previous, reader, project_dir)
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
@@ -498,7 +499,9 @@ class InputExaminer:
             outdated = [] if is_exact else list_outdated_deliveries(directory, upstream)
             check_stale_inputs(directory, spec, inputs, upstream, [*query.planned, *outdated])
             delivered = [entry.path for entry in files if not entry.source]
-            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, [*query.planned, *delivered])
+            places = OutputPlaces(directory, spec, self._files.access).list_targets()
+            given = [*query.planned, *delivered]
+            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, given, places=places)
             return 0
         upload = _unwrap(batch.uploads.get(spec.code))
         inputs = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload).resolve(missing_ok=True)

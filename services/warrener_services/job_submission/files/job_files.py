@@ -179,7 +179,8 @@ class JobFiles(JobStorage):
                 if swaps_outputs:
                     delivered = [e.path for e in resolved.entries if e.kind != "directory" and not e.source]
                     upstream = resolved.selected.upstream
-                    await run_in_thread(self.swaps.begin, dispatch, spec, directory, upstream, delivered)
+                    begin = partial(self.swaps.begin, places=plan.places)
+                    await run_in_thread(begin, dispatch, spec, directory, upstream, delivered)
                 versions = self.open_versions(dispatch)
                 mounts += await run_in_thread(
                     self._enter_project, dispatch, confined, directory, resolved.entries, versions
@@ -198,6 +199,7 @@ class JobFiles(JobStorage):
     ) -> WorkspacePlan:  # fmt: skip
         dispatch = assignment.dispatch
         warnings = list[str]()
+        places = dict[str, str]()
         spec = apply_default_image(spec, self.default_image)
         selected = resolved.selected
         entries = [*resolved.entries, *await self.url_inputs.download(spec, files.local, report_wait, assignment)]
@@ -210,7 +212,8 @@ class JobFiles(JobStorage):
         if selected.project_dir is not None:
             warnings += await _prepare_project(selected.project_dir, selected, entries, files)
             if is_started and (spec.inputs or spec.outputs):
-                warnings += await run_in_thread(self._check_project, assignment, selected.project_dir, selected)
+                found, places = await run_in_thread(self._check_project, assignment, selected.project_dir, selected)
+                warnings += found
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
@@ -225,6 +228,7 @@ class JobFiles(JobStorage):
             input_mode="copy" if dispatch.is_confined else spec.input_mode,
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
+            places=places,
             stores_manifests=stores_manifests,
             job=compute_job_key(dispatch, resolved.digest) if spec.outputs and selected.project_dir is None else "",
             writable=[]
@@ -241,14 +245,16 @@ class JobFiles(JobStorage):
             await files.send(missing, self.host.get_store(dispatch.project))
         raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
 
-    def _check_project(self, assignment: AssignedAttempt, directory: Path, selected: SelectedInputs) -> list[str]:
-        """Keep a job from taking files of earlier runs for its inputs, and return warnings. This blocks."""
+    def _check_project(
+        self, assignment: AssignedAttempt, directory: Path, selected: SelectedInputs
+    ) -> tuple[list[str], dict[str, str]]:
+        """Keep a job from taking files of earlier runs for its inputs. Return warnings, and its places. This blocks."""
         spec = selected.spec
         warnings = self.swaps.settle_earlier(assignment.dispatch, spec, directory) if spec.outputs else []
         if spec.inputs and (stale := check_stale_inputs(directory, spec, selected.inputs, selected.upstream)):
             warnings.append(stale)
             assignment.is_uncacheable = True
-        return warnings
+        return warnings, self.swaps.claim_places(spec, directory)
 
     def _enter_project(
         self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry], versions: SourceVersions

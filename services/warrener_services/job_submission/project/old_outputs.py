@@ -10,7 +10,7 @@ import math
 import os
 import stat
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,7 +35,7 @@ class OldOutputs(NamedTuple):
     Attributes:
         staying: The version of each file and directory that the job will find.
         leaving: The paths of the others.
-        foreign: Those of the latter files that are not simply earlier results of the job, and so are never deleted.
+        foreign: Those of the latter files that are not unedited results, and so are never deleted.
     """
 
     staying: dict[str, str]
@@ -43,20 +43,20 @@ class OldOutputs(NamedTuple):
     foreign: Sequence[str]
 
 
-def list_versions(directory: Path, outputs: Iterable[str]) -> dict[str, str]:
-    """Return the version of everything that some outputs match now."""
-    return {name: get_version(stats) for name, _, stats in iter_project_files(directory, outputs)}
+def list_versions(directory: Path, outputs: Iterable[str], places: Container[str] = ()) -> dict[str, str]:
+    """Return the version of everything that some outputs match now. `output_places` explains `places`."""
+    return {name: get_version(stats) for name, _, stats in iter_project_files(directory, outputs, places)}
 
 
 def examine_old_outputs(
-    directory: Path, spec: JobSpec, job: Maker, upstream: FileView, planned: Collection[str] = ()
+    directory: Path, spec: JobSpec, job: Maker, upstream: FileView, planned: Collection[str], *, places: Collection[str]
 ) -> OldOutputs:
     """Sort the files at the paths of a command's outputs. `planned` has what upstream tasks put there for it.
 
     Raises:
         TaskFailedError: If the job must not start.
     """
-    versions = list_versions(directory, spec.outputs)
+    versions = list_versions(directory, spec.outputs, places)
     if spec.function or spec.old_outputs == "keep" or not versions:
         return OldOutputs(versions, (), ())
     # An input that merely contains an output, as `data/` does `data/total.txt`, does not say that the job updates it.
@@ -77,19 +77,14 @@ def examine_old_outputs(
     leaving = {*old}
     for name in versions.keys() - files:
         is_prepared = makers[name] == USER or (makers[name] is None and name not in used)
-        if not (is_prepared or name in given or name in written):
+        if not (is_prepared or name in places or name in given or name in written):
             leaving.add(name)
-    leaving -= {parent for name in versions.keys() - leaving for parent in iter_parents(name)}
+    leaving -= {parent for name in (*places, *versions.keys() - leaving) for parent in iter_parents(name)}
     return OldOutputs(
         {name: version for name, version in versions.items() if name not in leaving},
         sorted(leaving),
-        [name for name in old if not _is_earlier_result(name, makers[name], spec, job)],
+        [name for name in old if makers[name] is None],
     )
-
-
-def _is_earlier_result(name: str, maker: Maker | None, spec: JobSpec, job: Maker) -> bool:
-    """Return whether a job has made a file, and this one will make its successor."""
-    return maker is not None and (maker.task == job.task or name in spec.outputs)
 
 
 def _check_old_files(makers: dict[str, Maker | None], spec: JobSpec, job: Maker) -> None:

@@ -2,12 +2,15 @@
 
     <project>/.warrener/outputs/jobs/<key>        the `_Plan`, which is on disk before anything is moved
     <project>/.warrener/outputs/jobs/<key>.done   the same, renamed when the job has succeeded
-    <project>/.warrener/outputs/old/<key>/        the old outputs
+    <project>/.warrener/outputs/old/<key>/        the old outputs, without their names; see `hidden_names`
     <site>/work/<attempt>/swap                    a symbolic link to the plan
 
 Files are only renamed. For those on another file system, a `.warrener` beside the output serves instead. The key stands
 for the job's outputs, so the next job that has them finds the plan of one that was killed, and settles it first. Every
 step can be repeated, because a path holds a new file exactly while its old one is aside. All methods block on disk I/O.
+
+Nothing tells a file that a person saves in an output directory from one that the job writes there. An old file is
+therefore deleted only if it is an unedited result and the job has made its path again. All others go to the backups.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import errno
 import json
 import os
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import chain
@@ -24,13 +27,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.files.delivery import STATE_DIR_NAME, create_private_subdirectory, new_backup_name
+from warrener.files.delivery import STATE_DIR_NAME, add_backup_suffix, create_private_subdirectory, new_backup_name
 from warrener.files.digests import lock
 from warrener.files.directory_store import sync_files
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView
+from warrener.files.manifest import FileView, PathPatterns, iter_parents
 from warrener.files.patterns import PathPatterns, iter_parents
-from warrener.files.workspace import format_names, iter_project_files
+from warrener.files.workspace import format_names, iter_project_files, select_intact_places
 from warrener.fs.ignore_file import create_ignore_file
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically, write_new_file
 from warrener.fs.site_layout import SiteLayout
@@ -39,6 +42,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.model.ids import AttemptRef
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.project.hidden_names import allow_writing, hide_names, rename, restore_names
 from warrener_services.job_submission.project.old_outputs import (
     SHARING_ADVICE,
     OldOutputs,
@@ -46,10 +50,11 @@ from warrener_services.job_submission.project.old_outputs import (
     list_versions,
 )
 from warrener_services.job_submission.project.output_makers import OUTPUTS_DIR, USER, Maker, OutputMakers, hash_name
+from warrener_services.job_submission.project.output_places import OutputPlaces, choose_state_dir
 
 
 class _Plan(NamedTuple):
-    """What was at the paths of a job's outputs. `OldOutputs` explains the last three fields.
+    """What was at the paths of a job's outputs. `OldOutputs` explains `staying`, `leaving` and `foreign`.
 
     Attributes:
         work_dir: The directory of the attempt, which exists as long as anything may still settle the plan.
@@ -59,6 +64,8 @@ class _Plan(NamedTuple):
         checkpoint: If the job continues in later attempts, which then need its files, the name of its checkpoint.
         keeps: Whether the job has `old_outputs: keep`.
         backups: The directory of the state directory to which files go that must not be deleted.
+        places: The real target of each link through which the job writes.
+        state_dirs: The result of `choose_state_dir` for each of those.
     """
 
     work_dir: str
@@ -72,6 +79,8 @@ class _Plan(NamedTuple):
     staying: dict[str, str]
     leaving: Sequence[str]
     foreign: Sequence[str]
+    places: dict[str, str] = {}  # noqa: RUF012 - it is never modified
+    state_dirs: dict[str, str] = {}  # noqa: RUF012 - it is never modified
 
 
 def describe_job(dispatch: Dispatch) -> Maker:
@@ -79,12 +88,16 @@ def describe_job(dispatch: Dispatch) -> Maker:
     return Maker(f"{dispatch.workflow}/{dispatch.task_name}", dispatch.run)
 
 
-def check_complete(directory: Path, spec: JobSpec, task: str) -> None:
+def has_open_swap(directory: Path, spec: JobSpec, task: str) -> bool:
+    """Return whether a job with these outputs is running, or was killed and has not been settled yet."""
+    return any(_locate_plan(directory, spec.outputs, name).exists() for name in ("", task))
+
+
+def check_complete(directory: Path, spec: JobSpec, task: str, places: Container[str] = ()) -> None:
     """Raise `TaskFailedError` if a job that has not succeeded may have written what is at the paths of its outputs."""
     makers = OutputMakers(directory)
-    versions = list_versions(directory, spec.outputs)
-    plans = (_locate_plan(directory, spec.outputs, name) for name in ("", task))
-    is_open = any(map(Path.exists, plans))
+    versions = list_versions(directory, spec.outputs, places)
+    is_open = has_open_swap(directory, spec, task)
     if names := [name for name in versions if is_open or (makers.find(name, versions[name]) or USER).has_failed]:
         message = f"a job that has not succeeded has left {format_names(names)}, so it has to run"
         raise TaskFailedError(FailureCause.REJECTED, message)
@@ -124,12 +137,32 @@ class OutputSwaps:
                     warnings += self._settle_earlier(swap, job)
         return warnings
 
+    def claim_places(self, spec: JobSpec, directory: Path) -> dict[str, str]:
+        """Return the real target of each link through which a job will write, and record that these are places.
+
+        Raises:
+            TaskFailedError: If this worker may not write there.
+        """
+        places = OutputPlaces(directory, spec, self._access).list_targets()
+        for name, target in places.items():
+            if Path(target).is_dir() and os.access(directory, os.W_OK):
+                _create_state(directory)
+                OutputMakers(directory).record(name, "directory", USER)
+        return places
+
     def begin(
-        self, dispatch: Dispatch, spec: JobSpec, directory: Path, upstream: FileView, delivered: Sequence[str] = ()
+        self,
+        dispatch: Dispatch,
+        spec: JobSpec,
+        directory: Path,
+        upstream: FileView,
+        delivered: Sequence[str] = (),
+        *,
+        places: dict[str, str],
     ) -> None:
         """Clear the way for a job whose directory exists. Raise `TaskFailedError` if it must not start.
 
-        `delivered` has the inputs that were copied into the project for it.
+        `delivered` has the inputs that were copied into the project for it, and `places` comes from `claim_places`.
         """
         ref = dispatch.ref
         job = describe_job(dispatch)
@@ -147,12 +180,13 @@ class OutputSwaps:
             if checkpoint and (continued := _Swap.load(path)):
                 old = OldOutputs(continued.plan.staying, continued.plan.leaving, continued.plan.foreign)
             else:
-                old = examine_old_outputs(directory, spec, job, upstream, delivered)
+                old = examine_old_outputs(directory, spec, job, upstream, delivered, places=places)
             for parent in {(directory / name).parent for name in _list_outermost(old.leaving)}:
                 self._access.resolve(parent, writing=True)
+            state_dirs = {name: choose_state_dir(target, self._access) for name, target in places.items()}
             plan = _Plan(
                 work_dir, attempt_dir, get_current_process(), job[:2], checkpoint, keeps,
-                new_backup_name(), spec.outputs, old.staying, old.leaving, old.foreign,
+                new_backup_name(), spec.outputs, old.staying, old.leaving, old.foreign, places, state_dirs,
             )  # fmt: skip
             self.unsettled.add(ref)
             self._watched.add(ref)
@@ -266,16 +300,24 @@ class _Swap:
         return bool(self.plan.work_dir) and Path(self.plan.work_dir).exists() and is_known
 
     def set_aside(self) -> None:
+        self._restore_names()  # An earlier attempt with the same checkpoint may have hidden them.
         for name in _list_outermost(self.plan.leaving):
             if self._find_aside(name) is None:
                 with suppress(FileNotFoundError):
                     self._move(name, (state / self._aside for state in self._list_state_dirs(name)))
+        for state in self._list_used_state_dirs():
+            hide_names(state / self._aside, self.plan.leaving)
+
+    def _restore_names(self) -> None:
+        for state in self._list_used_state_dirs():
+            restore_names(state / self._aside, self.plan.leaving)
 
     def roll_back(self, failed_dir: Path | None) -> list[Path]:
         """Move what the job has written to a directory or else to the backups, which it returns, and undo the rest."""
         if self.plan.work_dir:
             with suppress(OSError):
                 write_new_file(f"{self.plan.work_dir}/swap.undone", b"")
+        self._restore_names()
         asides = {name: self._find_aside(name) for name in _list_outermost(self.plan.leaving)}
         in_place = PathPatterns(name for name, aside in asides.items() if aside is None)
         versions = self._list_changed()
@@ -290,46 +332,70 @@ class _Swap:
             with suppress(OSError):
                 (self._directory / name).rmdir()
                 continue
-            # The user may have saved a match of a pattern meanwhile, and the job may have moved an older file here.
-            times = (stats.st_mtime_ns for _, _, stats in iter_project_files(self._directory, [name]))
-            is_own = name in self._named and all(time_ns >= self._started_ns for time_ns in times)
+            # A directory or a pattern may have a file of the user, and the job may have moved an older file here.
+            is_single = name in self.plan.outputs and versions[name] != "directory"
+            is_own = is_single and self._locate(name).lstat().st_mtime_ns >= self._started_ns
             first = [failed_dir] if failed_dir and is_own else []
-            kept.add(self._move(name, chain(first, self._iter_backup_dirs(name))))
+            kept.add(self._move(name, chain(first, self._iter_backup_dirs(name)), is_final=True))
         for name, aside in asides.items():
             if aside is not None:
-                for link in filter(self._is_new_link, reversed([*iter_parents(name)])):
-                    self._move(link, self._iter_backup_dirs(link))
-                _rename(aside, self._directory / name)
-        sync_files([str(self._directory / name) for name in asides if (self._directory / name).is_file()])
+                self._put_back(name, aside)
+        sync_files([str(self._locate(name)) for name in asides if self._locate(name).is_file()])
         self._remove()
         return sorted(kept)
 
     def finish(self, *, is_watched: bool = False) -> list[str]:
         """Record the new outputs, and delete the old ones or move them to the backups. Return warnings."""
+        self._restore_names()
         if not self.is_done:
+            for name in _list_outermost(self.plan.leaving):
+                if self._is_unlinked(name) and (aside := self._find_aside(name)):
+                    self._put_back(name, aside)
             for name in self.plan.leaving:
                 self._makers.forget(name)
             self._record_new(is_watched=is_watched)
             self._path.rename(self._path.with_suffix(".done"))
             sync_files([str(self._path)] if self.plan.leaving else [])
-        places = dict[str, Path]()
-        # A match of a pattern that the job has not made again may be one that the user saved during an earlier job.
-        matches = (name for name in _list_outermost(self.plan.leaving) if name not in self._named)
-        vanished = [name for name in matches if not os.path.lexists(self._directory / name)]
-        for name in sorted({*vanished, *self.plan.foreign}):
-            for state in self._list_state_dirs(name):
-                if os.path.lexists(aside := state / self._aside / name):
-                    places[name] = _create_backup_dir(state, self.plan.backups)
-                    aside.parent.chmod(aside.parent.stat().st_mode | stat.S_IWUSR)
-                    _rename(aside, places[name] / name)
+        results = {*self.plan.leaving}.difference(self.plan.foreign)
+        saved = dict[str, Path]()
+        for state in self._list_used_state_dirs():
+            for name, path, stats in [*iter_project_files(state / self._aside, ["*", ".*"], places=())]:
+                is_replaced = name in results and os.path.lexists(self._locate(name))
+                if not is_replaced and not stat.S_ISDIR(stats.st_mode):
+                    saved[name] = _create_backup_dir(state, self.plan.backups)
+                    with allow_writing(path.parent):
+                        _keep(path, saved[name] / name)
         self._remove()
-        where = format_names(sorted({*map(str, places.values())}))
-        return [f"moved the old {format_names([*places])} to {where}, in case it is yours"] if places else []
+        where = format_names(sorted({*map(str, saved.values())}))
+        return [f"moved the old {format_names(sorted(saved))} to {where}, in case it is yours"] if saved else []
 
     @cached_property
-    def _named(self) -> PathPatterns:
-        """The outputs that are not patterns."""
-        return PathPatterns(name for name in self.plan.outputs if "*" not in name)
+    def _intact_places(self) -> dict[str, str]:
+        """The places that the job has not removed or replaced, as `rm -r` on the link does."""
+        return select_intact_places(self._directory, self.plan.places)
+
+    def _find_place(self, name: str) -> str | None:
+        return next((path for path in (name, *iter_parents(name)) if path in self.plan.places), None)
+
+    def _is_unlinked(self, name: str) -> bool:
+        """Return whether an old output was in a place to which its path no longer leads."""
+        place = self._find_place(name)
+        return place is not None and place not in self._intact_places
+
+    def _locate(self, name: str) -> Path:
+        """Return the path of an output, which for a place is not its link."""
+        return self._directory / self._intact_places.get(name, name)
+
+    def _put_back(self, name: str, aside: Path) -> None:
+        if (place := self._find_place(name)) is None:
+            path = self._directory / name
+            for link in filter(self._is_new_link, reversed([*iter_parents(name)])):
+                self._move(link, self._iter_backup_dirs(link), is_final=True)
+        else:
+            path = Path(self.plan.places[place] + name.removeprefix(place))
+            if os.path.lexists(path):  # The job has written it before it removed the link.
+                _keep(path, _create_backup_dir(Path(self.plan.state_dirs[place]), self.plan.backups) / name)
+        rename(aside, path)
 
     def _record_new(self, *, is_watched: bool) -> None:
         for name, version in self.plan.staying.items():
@@ -346,7 +412,7 @@ class _Swap:
 
     def _list_changed(self) -> dict[str, str]:
         """Return the versions of the outputs that are new or changed, unless another job of the run has made them."""
-        versions = list_versions(self._directory, self.plan.outputs)
+        versions = list_versions(self._directory, self.plan.outputs, self._intact_places)
         changed = {name: version for name, version in versions.items() if self.plan.staying.get(name) != version}
         links = PathPatterns(filter(self._is_new_link, {parent for name in changed for parent in iter_parents(name)}))
         changed = {name: version for name, version in changed.items() if name not in links}
@@ -363,18 +429,28 @@ class _Swap:
     def _is_new_link(self, name: str) -> bool:
         """Return whether the job has made a path lead to files elsewhere, which are then not its own."""
         path = self._directory / name
-        return path.is_symlink() and path.lstat().st_ctime_ns > self._started_ns
+        return name not in self._intact_places and path.is_symlink() and path.lstat().st_ctime_ns > self._started_ns
 
     def _remove(self) -> None:
-        states = {state for name in _list_outermost(self.plan.leaving) for state in self._list_state_dirs(name)}
-        for state in states:
+        for state in self._list_used_state_dirs():
             with suppress(FileNotFoundError), open_directory((state / self._aside).parent.resolve()) as parent_fd:
                 remove_entry(parent_fd, self._path.name)
+        for state in map(Path, self.plan.state_dirs.values()):
+            with suppress(OSError):  # It stays if it has backups.
+                for directory in (state / "outputs/old", state / "outputs", state):
+                    directory.rmdir()
         self._path.with_suffix(".done").unlink(missing_ok=True)
         self._path.unlink(missing_ok=True)
 
+    def _list_used_state_dirs(self) -> list[Path]:
+        """Return the state directories in which old outputs are waiting."""
+        states = {state for name in _list_outermost(self.plan.leaving) for state in self._list_state_dirs(name)}
+        return sorted(state for state in states if (state / self._aside).is_dir())
+
     def _list_state_dirs(self, name: str) -> list[Path]:
         """Return the project's state directory, and the one beside an output in case that is on another file system."""
+        if (place := self._find_place(name)) is not None:
+            return [self._directory / STATE_DIR_NAME, Path(self.plan.state_dirs[place])]
         outputs = PathPatterns(self.plan.outputs)
         parent = next((parent for parent in iter_parents(name) if parent not in outputs), "")
         nearby = f"{parent}/{STATE_DIR_NAME}" if parent else f"{STATE_DIR_NAME}-old"  # The first may be a link.
@@ -389,11 +465,12 @@ class _Swap:
             filter(os.path.lexists, (state / self._aside / name for state in self._list_state_dirs(name))), None
         )
 
-    def _move(self, name: str, targets: Iterable[Path]) -> Path:
+    def _move(self, name: str, targets: Iterable[Path], *, is_final: bool = False) -> Path:
         """Rename an output into the first of some directories that is on its file system, and return that."""
+        move = _keep if is_final else rename
         for target in targets:
             try:
-                _rename(self._directory / name, target / name)
+                move(self._locate(name), target / name)
             except OSError as error:
                 if error.errno not in (errno.EXDEV, errno.EBUSY):
                     raise
@@ -403,18 +480,13 @@ class _Swap:
         raise TaskFailedError(FailureCause.REJECTED, message)
 
 
-def _rename(source: Path, target: Path) -> None:
-    """Rename a file or a directory, even a read-only one, whose entry `..` has to change."""
-    target.parent.mkdir(parents=True, exist_ok=True)
-    mode = source.lstat().st_mode
-    if not stat.S_ISDIR(mode) or mode & stat.S_IWUSR:
-        source.rename(target)
-        return
-    source.chmod(mode | stat.S_IWUSR)
-    try:
-        source = source.rename(target)
-    finally:
-        source.chmod(mode)
+def _keep(source: Path, target: Path) -> None:
+    """Move a file or a directory to where it is kept for people."""
+    while os.path.lexists(target):
+        target = target.with_name(f"{target.name}~")
+    rename(source, target)
+    with open_directory(target.parent.resolve()) as dir_fd:
+        add_backup_suffix(target.name, dir_fd)
 
 
 def _create_backup_dir(state_dir: Path, name: str) -> Path:

@@ -19,7 +19,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.files.manifest import Entry
+from warrener.files.local_access import LocalAccess
+from warrener.files.manifest import Entry, PathPatterns
 from warrener.files.patterns import PathPatterns
 from warrener.files.workspace import iter_project_files
 from warrener.formats.json_utils import Json
@@ -46,6 +47,7 @@ from warrener.sdk.watching.write_log import (
 )
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.inputs.changed_inputs import is_script, list_real_paths
+from warrener_services.job_submission.project.output_places import OutputPlaces
 
 
 def get_writer(dispatch: Dispatch) -> str:
@@ -174,8 +176,9 @@ class ProjectWrites:
 
 
 def _list_outputs(spec: JobSpec, directory: Path) -> list[str]:
+    places = OutputPlaces(directory, spec, LocalAccess(trusts_workflows=True))  # They were checked for the job's start.
     with suppress(OSError):  # Storing the outputs reports that.
-        return [str(path) for _, path, _ in iter_project_files(directory, spec.outputs)]
+        return [str(path) for _, path, _ in iter_project_files(directory, spec.outputs, places)]
     return []
 
 

@@ -23,6 +23,7 @@ from warrener.files.workspace import compute_tag, format_names, iter_project_fil
 from warrener.messages.files import TouchRequest
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.project.output_places import OutputPlaces
 
 _NS_PER_S = 1_000_000_000
 
@@ -30,7 +31,8 @@ _NS_PER_S = 1_000_000_000
 def list_project_outputs(directory: Path, spec: JobSpec, reader: SourceReader) -> list[Entry]:
     """Return the outputs of a job that works in the workflow's directory, as they are now. This blocks."""
     entries = []
-    for name, path, stats in iter_project_files(directory, spec.outputs):
+    places = OutputPlaces(directory, spec, reader.access)
+    for name, path, stats in iter_project_files(directory, spec.outputs, places):
         if path.is_symlink():
             entries.append(Entry(name, "link", target=str(path.readlink())))
         else:

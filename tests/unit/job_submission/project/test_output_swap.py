@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -22,7 +23,9 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.model.ids import new_run_id
 from warrener.model.task_kinds import TaskKind
+from warrener.targets.processes import get_current_process
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.project.output_makers import hash_name
 from warrener_services.job_submission.project.output_swap import OutputSwaps, check_complete
 
 OUTPUTS = ["r/table", "r/dir", "r/*.part"]
@@ -56,7 +59,9 @@ class Project:
             run=run, n=0, attempt=n + 1, task_name=task, workflow="w", task_kind=TaskKind.JOB, body=body
         )
         self.site.get_attempt_work_dir(dispatch.ref).mkdir(parents=True)
-        self.swaps.begin(dispatch, JobSpec.model_validate(body), self.directory, upstream or FileView())
+        spec = JobSpec.model_validate(body)
+        places = self.swaps.claim_places(spec, self.directory)
+        self.swaps.begin(dispatch, spec, self.directory, upstream or FileView(), places=places)
         return dispatch
 
     def run(self, script: str, **fields) -> list[str]:
@@ -99,10 +104,10 @@ def test_replaced_outputs_are_those_of_a_fresh_run_and_return_after_a_failure(cr
     project.run(f"{write_all('half')}; false")
     assert (project.read(), (project.results / "table").stat().st_ino) == (expect("one"), inode)
     [warning] = project.run(write_all("two"))
-    assert "the old r/one.part to" in warning
+    assert "the old r/dir/one, r/one.part to" in warning
     assert project.read() == expect("two")
     assert project.list_hidden("outputs/old") == project.list_hidden("outputs/jobs") == []
-    assert project.list_hidden("backups").count("one\n") == 1
+    assert project.list_hidden("backups").count("one\n") == 2
 
 
 def test_job_that_keeps_its_directories_starts_without_its_single_files(create_project) -> None:
@@ -121,7 +126,7 @@ def test_what_no_job_has_made_goes_to_the_backups(create_project) -> None:
     project.bash("echo notes > r/dir/notes; echo edit >> r/one.part")
     project.run(write_all("two"))
     assert project.read() == expect("two")
-    assert project.list_hidden("backups") == ["database\n", "notes\n", "one\nedit\n"]
+    assert project.list_hidden("backups") == ["database\n", "notes\n", "one\n", "one\nedit\n"]
 
 
 @pytest.mark.parametrize("is_own", [False, True])
@@ -207,11 +212,99 @@ def test_file_that_the_user_saves_among_new_outputs_is_not_lost(tmp_path: Path, 
     project = Project(tmp_path)
     ref = project.start().ref
     project.bash(f"{write_all('one')}; echo mine > {name}")
-    if name == "r/dir/mine":  # The worker was away.
-        project.swaps = OutputSwaps(project.site, LocalAccess(trusts_workflows=True))
     getattr(project.swaps, ending)(ref)
     project.run(write_all("two"))
     assert (project.read(), project.list_hidden("backups").count("mine\n")) == (expect("two"), 1)
+
+
+def test_old_file_is_deleted_if_the_job_makes_its_path_again(create_project) -> None:
+    project = create_project()
+    project.run("mkdir -p r/dir/sub; echo one > r/dir/sub/a; echo one > r/table")
+    assert project.run("mkdir -p r/dir/sub; echo two > r/dir/sub/a; echo two > r/table") == []
+    assert project.list_hidden("backups") == []
+
+
+def test_search_finds_no_old_output_no_backup_and_no_file_of_a_failed_job(create_project) -> None:
+    project = create_project()
+    write = "mkdir -p r/dir/sub.d; echo 1 | tee r/dir/sub.d/a.csv > r/total.csv"
+    outputs = ["r/dir", "r/total.csv"]
+    project.bash(f"{write}; touch r/dir/mine.csv")
+    for script in (write, f"{write}; false"):
+        project.run(script, outputs=outputs)
+    project.start(outputs=outputs)
+    assert [*project.directory.rglob("*.csv"), *project.results.resolve().rglob("*.csv")] == []
+    assert [path for path in project.results.resolve().rglob("sub.d") if "backups" not in path.parts] == []
+    backups = (path for root in (project.directory, project.results) for path in root.glob(".warrener/backups/*/r/*/*"))
+    assert "mine.csv~" in {path.name for path in backups}
+
+
+def test_old_outputs_return_that_version_0_4_0_had_moved_aside_before_a_crash(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    key = hash_name(json.dumps([sorted(OUTPUTS), ""]))
+    aside = f".warrener/outputs/old/{key}/r"
+    project.bash(f"mkdir -p .warrener/outputs/jobs {aside}/dir; echo old | tee {aside}/table > {aside}/dir/a")
+    leaving = ["r/dir", "r/dir/a", "r/table"]
+    plan = ["", "", [*get_current_process()], ["w/t", "1" * 16], "", False, "backups/1", OUTPUTS, {}, leaving, []]
+    (project.directory / ".warrener/outputs/jobs" / key).write_text(json.dumps(plan))
+    project.bash("echo half > r/table")
+    project.run("false")
+    assert (project.read(), project.list_hidden("backups")) == ({"table": "old\n", "dir/a": "old\n"}, ["half\n"])
+
+
+@pytest.fixture(params=["same disk", "other disk", "root of another disk"])
+def scratch(request: pytest.FixtureRequest, tmp_path: Path):
+    """An empty directory outside the project. Nothing can be put beside the last one."""
+    if request.param != "same disk" and not Path("/dev/shm").is_dir():
+        pytest.skip("there is no second file system")
+    with tempfile.TemporaryDirectory(dir=tmp_path if request.param == "same disk" else "/dev/shm") as root:
+        path = Path(root, "" if request.param == "root of another disk" else "scratch")
+        path.mkdir(exist_ok=True)
+        yield path
+
+
+def read_visible(directory: Path) -> dict[str, str]:
+    return {path.name: path.read_text() for path in directory.glob("[!.]*")}
+
+
+@pytest.mark.parametrize(("link", "output"), [("out", "out"), ("r/dir/out", "r/dir")])
+def test_job_writes_through_a_link_to_a_directory(tmp_path: Path, scratch: Path, link: str, output: str) -> None:
+    project = Project(tmp_path)
+    project.bash(f"mkdir r/dir; ln -s {scratch} {link}")
+    project.run(f"echo 1 >> {link}/a; echo only > {link}/b", outputs=[output], old_outputs=None)
+    project.run(f"echo half >> {link}/a; false", outputs=[output])
+    assert read_visible(scratch) == {"a": "1\n", "b": "only\n"}
+    [warning] = project.run(f"test -z $(find {link}/ -name a); echo 2 >> {link}/a", outputs=[output])
+    assert f"moved the old {link}/b to" in warning
+    assert ((project.directory / link).readlink(), read_visible(scratch)) == (scratch, {"a": "2\n"})
+    assert project.run(f"echo 3 >> {link}/a", outputs=[output]) == []
+
+
+def test_job_writes_through_a_link_to_a_file(tmp_path: Path, scratch: Path) -> None:
+    project = Project(tmp_path)
+    project.bash(f"ln -s {scratch}/big out")
+    for script in ("echo 1 >> out", "echo 2 >> out", "echo half >> out; false"):
+        assert project.run(script, outputs=["out"]) == []
+    assert ((project.directory / "out").is_symlink(), read_visible(scratch)) == (True, {"big": "2\n"})
+
+
+@pytest.mark.parametrize("ending", ["true", "false"])
+def test_job_that_removes_a_link_leaves_its_target_as_it_was(tmp_path: Path, scratch: Path, ending: str) -> None:
+    project = Project(tmp_path)
+    project.bash(f"ln -s {scratch} out; echo old > out/a")
+    project.run(f"rm -r out; mkdir out; echo new > out/a; {ending}", outputs=["out"])
+    assert read_visible(scratch) == {"a": "old\n"}
+
+
+@pytest.mark.parametrize("maker", ["the job", "the user, to a declared input", "the user, to a named input"])
+def test_link_that_is_an_output_is_replaced_without_its_target(tmp_path: Path, maker: str) -> None:
+    project = Project(tmp_path)
+    (source := tmp_path / "reference").write_text("data")
+    script = f"test -e {source}; ln -s {source} out"
+    project.run(script, outputs=["out"]) if maker == "the job" else project.bash(script)
+    fields = {"inputs": [str(tmp_path)]} if "declared" in maker else {}
+    fields |= {"argv": ["ln", "-s", str(source), "out"]} if "named" in maker else {}
+    project.start(outputs=["out"], **fields)
+    assert (os.path.lexists(project.directory / "out"), source.read_text()) == (False, "data")
 
 
 def test_read_only_directory_is_replaced_and_returns_as_it_was(tmp_path: Path) -> None:
