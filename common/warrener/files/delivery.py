@@ -6,7 +6,7 @@ copied before the first one is renamed to its place, so a full disk leaves the e
 delivery completes it.
 
     <project>/.warrener/delivered/<hash of the destination>.json    the record, with a `.lock` beside it
-    <project>/.warrener/backups/<time>/                             the files that were in the way, each with a final `~`
+    <project>/.warrener/backups/<time>/                             the files that were in the way, with a final `~`
 """
 
 from __future__ import annotations
@@ -133,6 +133,8 @@ class Delivery:
         for entry in plan.entries:
             self._check_allowed(entry)
             found = self._inspect(entry.path, is_followed=entry.kind == "directory")
+            if found is not None and found.target and os.path.realpath(found.source) == entry.source:
+                found = entry  # Its job has written it through this link.
             if found is None or not found.is_identical(entry) or fold_path(entry.path) in removed:
                 changes.append(entry)
             self._record.begin(entry, found, run)
@@ -178,8 +180,9 @@ class Delivery:
         for entry in entries:
             parent, _, name = entry.path.rpartition("/")
             if entry.kind == "file" and (directory := self._find_directory(parent)):
+                path = f"{directory}/{name}"
                 with suppress(OSError):  # The store then keeps its copy.
-                    self._store.add_location(entry.key, f"{directory}/{name}")
+                    self._store.add_location(entry.key, os.path.realpath(path) if entry.source else path)
 
     def _is_foreign(self, name: str) -> bool:
         found = self._inspect(name)
@@ -467,7 +470,8 @@ def add_backup_suffix(name: str, dir_fd: int) -> str:
             os.rename(name, new_name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
             return new_name
         with open_directory(name, parent_fd=dir_fd) as inner_fd:
-            for child in sorted(os.listdir(inner_fd), reverse=True):  # `a~` must make room for `a`.
+            # The file `a~` has to make room for `a` first.
+            for child in sorted(os.listdir(inner_fd), reverse=True):  # noqa: PTH208 - it is a descriptor
                 add_backup_suffix(child, inner_fd)
     return name
 

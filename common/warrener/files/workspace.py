@@ -732,7 +732,7 @@ class _OutputScan:
 
     def _is_own(self, real_path: Path) -> bool:
         """Return whether a path is one of the job's own files or inputs. It may be unable to read any others."""
-        roots = (self._root, *self._plan.places.values())
+        roots = [self._root, *map(Path, self._plan.places.values())]
         return any(map(real_path.is_relative_to, roots)) or str(real_path) in self._input_paths
 
     @cached_property

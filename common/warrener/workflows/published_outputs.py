@@ -102,7 +102,8 @@ class PublishResult(NamedTuple):
 
 
 def _describe_moves(moves: dict[str, str]) -> str:
-    places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in moves.items()}
+    originals = ((name.rstrip("~"), path.rstrip("~")) for name, path in moves.items())  # See `add_backup_suffix`.
+    places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in originals}
     return f"{format_names(sorted(moves))} to {format_names([*places])}"
 
 

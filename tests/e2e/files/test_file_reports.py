@@ -57,7 +57,7 @@ def test_summary_names_the_backup_of_a_users_file(tmp_path: Path) -> None:
     screen = run(tmp_path, "run", "w.yaml", "--quiet")
     (backup,) = (tmp_path / ".warrener/backups").iterdir()
     assert f"moved your version of a to {backup}/" in screen
-    assert (backup / "a").read_text() == "mine"
+    assert (backup / "a~").read_text() == "mine"
 
 
 @pytest.mark.slow

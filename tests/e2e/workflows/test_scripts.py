@@ -155,7 +155,7 @@ def test_script_in_the_project_starts_without_its_old_output_files(terminal: Ter
     [backups] = terminal.directory.glob(".warrener/backups/*")
     found = [terminal.directory / name for name in ("out[1]", "log", "updated", "out1")]
     assert [path.read_text() for path in found] == ["new", "new", "oldnew", "old"]
-    assert [(backups / name).read_text() for name in ("out[1]", "plots/mine")] == ["old", "old"]
+    assert [(backups / name).read_text() for name in ("out[1]~", "plots/mine~")] == ["old", "old"]
 
 
 def test_one_script_gets_the_source_files_and_columns_of_a_whole_table(terminal: Terminal) -> None:

@@ -85,7 +85,7 @@ async def test_publish_replaces_only_files_that_differ_and_keeps_only_inner_link
     assert (after.st_ino, after.st_mtime_ns) == (before.st_ino, before.st_mtime_ns)
     assert [name for name in published if (testbed.results / name).is_symlink()] == ["calls/latest.vcf"]
     (backup,) = (testbed.project / ".warrener/backups").iterdir()
-    assert read(backup) == {"calls/b.vcf": "x"}
+    assert read(backup) == {"calls/b.vcf~": "x"}
     assert testbed.assignment.warning == f"moved your version of calls/b.vcf to {backup}/"
     assert all((testbed.results / name).stat().st_nlink == 1 for name in published)
 

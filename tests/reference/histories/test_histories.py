@@ -15,7 +15,7 @@ from tests.reference.histories.snakemake_runner import SnakemakeRunner
 _SPLIT_SEED = 1
 _OLD = {"split0/s0/w1.txt": "old", "part1/s0/w1.txt": "old"}
 _NEW = {"split0/s0/w2.txt": "new", "part1/s0/w2.txt": "new"}
-_BACKUP = {"20270105/part1/s0/w1.txt": "old"}
+_BACKUP = {"20270105/part1/s0/w1.txt~": "old"}
 _REQUIRED = ["split0/s0", "part1/s0/w2.txt"]
 
 

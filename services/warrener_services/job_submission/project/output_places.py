@@ -60,10 +60,8 @@ class OutputPlaces:
         is_outside = not target.is_relative_to(self._directory)
         try:
             stats = target.stat()
-        except FileNotFoundError:
-            return is_named and is_outside
-        except OSError:
-            return False
+        except OSError as error:
+            return is_named and is_outside and isinstance(error, FileNotFoundError)
         is_directory = stat.S_ISDIR(stats.st_mode)
         if not (is_directory or stat.S_ISREG(stats.st_mode)) or not stats.st_mode & 0o222:
             return False
