@@ -62,7 +62,12 @@ from warrener.workflows.planning.path_patterns import (
     to_stars,
 )
 from warrener.workflows.spec.control_flow import TABLES
-from warrener.workflows.spec.declared_paths import DeclaredPath, group_listed_inputs, list_declared_paths
+from warrener.workflows.spec.declared_paths import (
+    DeclaredPath,
+    group_listed_inputs,
+    list_declared_paths,
+    list_passed_logs,
+)
 from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import TaskSpec
@@ -229,6 +234,9 @@ class _FileMatcher:
         self.other_items: defaultdict[int, set[str]] = defaultdict(set)
         """For each task, the forms of the outputs that it would read if their maps had other items."""
         outputs = {n: paths for n, task in enumerate(tasks) if (paths := list_declared_paths(task, "outputs"))}
+        self.logs = {n: paths for n, task in enumerate(tasks) if (paths := list_passed_logs(task))}
+        """The logs of the tasks without outputs. They count as optional outputs, but only for `publish`."""
+        outputs |= self.logs
         self.inputs = {n: uses for n in range(len(tasks) if outputs else 0) if (uses := [*self.iter_inputs(n)])}
         # The tasks that update a file in place are kept apart, because they are not compared with each other.
         self._creators: defaultdict[PathPattern, list[_PathUse]] = defaultdict(list)
@@ -281,6 +289,8 @@ class _FileMatcher:
             for written in (*self._creators.get(pattern, ()), *(() if read.n in updaters else updaters.values())):
                 self._count_comparison()
                 if written.n == read.n and not read.is_listing:
+                    continue
+                if written.n in self.logs and self._tasks[read.n].role is not TaskRole.PUBLISH:
                     continue
                 same_item = is_same_item(read.pattern, pattern) and self.has_same_items(read.n, written.n)
                 if exact := overlap if same_item else self._refine(read, written, overlap):
@@ -484,7 +494,8 @@ class _EdgeBuilder:
         text = match.written.path.text
         is_split = bool(writer.item_rule.wildcards) and "*" in text
         takes_any_number = self._is_source(match) or self._tasks[match.read.n].role is TaskRole.PUBLISH
-        return text in writer.spec.get("optional", ()) and not (is_split and takes_any_number)
+        is_optional = text in writer.spec.get("optional", ()) or match.written.n in self._matcher.logs
+        return is_optional and not (is_split and takes_any_number)
 
     def _may_be_left_out(self, match: _Match) -> bool:
         """Return whether the workflow allows skips to leave out an output."""
@@ -532,6 +543,7 @@ class _EdgeBuilder:
         for match in matches:
             readers[match.written.n].append(match.read.n)
         optional = find_downstream({n for n in readers if "optional" in self._tasks[n].spec}, readers.__getitem__)
+        optional.update(self._matcher.logs)
         for read, written, *_ in matches:
             task = self._tasks[read.n]
             if task.role is TaskRole.PUBLISH and written.n in optional and self._tasks[written.n].when is None:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from warrener.formats.validation_messages import JsonPath, has_scheme
 from warrener.model.task_kinds import TaskKind
-from warrener.workflows.spec.job_files import list_file_locations
+from warrener.workflows.spec.job_files import list_file_locations, list_paths
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -40,6 +40,13 @@ def list_declared_paths(task: TaskSpec, field: str) -> list[DeclaredPath]:
         # If the other side is a path, a template on this side gives a URL.
         if not isinstance(item.get(other), str) or has_scheme(item[other]) or item[other].startswith(TEMPLATE_OPEN)
     ]
+
+
+def list_passed_logs(task: TaskSpec) -> list[DeclaredPath]:
+    """Return the logs of a script that has no `outputs`, and so passes them on with all that it writes."""
+    if task.kind is not TaskKind.JOB or task.spec.get("outputs") or task.spec.get("workdir") == "project":
+        return []
+    return [DeclaredPath(text, (*task.spec_path, "log")) for text in list_paths(task.spec.get("log"))]
 
 
 def group_listed_inputs(task: TaskSpec) -> list[list[str]]:
