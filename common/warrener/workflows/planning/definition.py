@@ -69,6 +69,7 @@ from warrener.workflows.planning.plan import (
     validate_constant_conditions,
     validate_constant_templates,
 )
+from warrener.workflows.planning.shared_directories import find_replaced_directories
 from warrener.workflows.planning.stored_plan import decode_plan, dump_tasks, encode_plan, load_tasks
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
 from warrener.workflows.planning.unresolved_spec import validate_spec
@@ -378,6 +379,8 @@ def _parse_definition(
         graph = _build_graph(workflow, definition, problems)
     tasks = () if graph is None else _link_tasks(graph, problems)
     if not accepted:
+        if graph is not None and not problems:
+            problems.extend(find_replaced_directories(graph.workflow.tasks, graph.list_all_edges()))
         problems.extend(find_constant_date_formats(definition))
         if workflow is not None and not problems:
             variables = {task.name: task.item_rule.names for task in workflow.tasks if task.item_rule.variables}
@@ -460,6 +463,13 @@ class _DeclaredGraph:
     def infer_files(self, known: Mapping[str, Json] | None, problems: list[ValidationProblem]) -> FileDependencies:
         return infer_file_dependencies(self.workflow.tasks, self.references, self.edges, known, problems)
 
+    def list_all_edges(self) -> list[TaskEdges]:
+        """Return the declared and the inferred edges of each task."""
+        edges = [*self.edges]
+        for n, inferred in self.files.by_task.items():
+            edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
+        return edges
+
 
 def _build_graph(
     workflow: fields.WorkflowSpec, definition: Mapping[str, Json], problems: list[ValidationProblem]
@@ -494,9 +504,7 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     """Combine the declared and inferred edges, check the complete graph, and return its tasks."""
     tasks = _add_produced(graph)
     files = graph.files.by_task
-    edges = [*graph.edges]
-    for n, inferred in files.items():
-        edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
+    edges = graph.list_all_edges()
     reachability = compute_reachability(tasks, edges, problems)
     if not problems:
         problems.extend(find_file_conflicts(tasks, edges, reachability, graph.workflow.groups))

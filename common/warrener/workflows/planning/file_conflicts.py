@@ -83,8 +83,18 @@ def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validati
                 "make one of the two tasks depend on the other"
             )
             field = () if other.kind is TaskKind.STAGE else ("outputs" if file.is_output else "inputs",)
-            advice = ", or rename one of the outputs" if file.is_output else ""
+            advice = f"{_advise_input(writer, file, graph)}, or rename one of the outputs" if file.is_output else ""
             yield ValidationProblem((*other.spec_path, *field), f"{file.text}: {message}{advice}")
+
+
+def _advise_input(first: _FileUse, other: _FileUse, graph: _TaskConcurrencyAnalyzer) -> str:
+    """Say what two writers need besides an order, because an output directory replaces the earlier one as a whole."""
+    outer = min(other, first, key=lambda file: len(file.text))
+    if "*" in outer.text or graph.tasks[outer.n].kind is not TaskKind.JOB:
+        return ""
+    if first.text == other.text:
+        return f" and list {outer.text} in the inputs of the later one too"
+    return f" and list {outer.text} in the inputs of '{graph.tasks[outer.n].name}' too"
 
 
 def _get_item_name(task: TaskSpec) -> str:

@@ -67,6 +67,7 @@ from warrener_services.job_submission.files.input_examination import (
 )
 from warrener_services.job_submission.files.job_storage import JobStorage
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.files.replaced_directories import check_replaced_directories
 from warrener_services.job_submission.files.undeclared_notices import (
     UndeclaredTotals,
     compute_job_key,
@@ -340,6 +341,9 @@ class JobFiles(JobStorage):
                 upstream = await files.load(dispatch.layers)
                 published = PathPatterns(spec.published)
                 entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
+            elif matched := [e.path for e in entries if e.kind == "removed" and e.path not in spec.outputs]:  # By `*`.
+                is_private = not any(entry.is_in_project for entry in entries)
+                check_replaced_directories(spec, matched, await files.load(dispatch.layers), is_private=is_private)
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings, origins = _CONTEXT.validate_json(collected.context)
