@@ -573,6 +573,11 @@ class DryRunTaskView(ResponseModel):
     assumed_tables: ResponseList[LongString] = Field(
         default=[], description="The paths of those `assumed_tables` of the dry run that are written upstream of it."
     )
+    stops_run: bool = Field(
+        default=False,
+        description="Whether it would fail, and fail the run, whatever the tasks before it do. "
+        "`warrener run` then starts nothing.",
+    )
 
 
 class AssumedTableView(ResponseModel):

@@ -29,10 +29,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from warrener.api.runs import RunDetailView, RunView
+from warrener.api.runs import DryRunView, RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
@@ -42,6 +43,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.formats.json_utils import Json
 from warrener.fs.locks import close_on_fork, hold_lock, lock_shared, try_lock
+from warrener.local.early_stops import may_stop, raise_foreseen_stops
 from warrener.local.in_place_runs import send_changes
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress.follower import MAX_NAMED_FAILURES, RunFollower
@@ -160,6 +162,7 @@ class RunStarter:
         host: str = "",
         supply_env: Callable[[str], None] = lambda _: None,
         choose: Sequence[str] = (),
+        stops_early: bool = True,
     ) -> None:
         """Create a starter.
 
@@ -173,7 +176,9 @@ class RunStarter:
             host: The SSH host of the server, for messages.
             supply_env: Gives a run this command's variables, if the server has lost its own.
             choose: The choices for `Client.rerun`, if an interrupted run is resumed, and for `upload_workflow`.
+            stops_early: Whether to refuse a new run that a dry run foresees to fail.
         """
+        self._stops_early = stops_early
         self._choose = choose
         self._supply_env = supply_env
         self._host = host
@@ -198,8 +203,6 @@ class RunStarter:
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
         self._has_started_run = False
-        self._submitted: dict[str, Json] | None = None
-        """The definition of the run that this command has submitted, if it has."""
         self._nonce = secrets.token_hex(8)
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
@@ -247,7 +250,7 @@ class RunStarter:
                     )
                 self._retire_abandoned()
                 key = self._build_key(self._nonce if force else previous.id if previous else "first")
-                run = self._submit(key, jobs, force=force, detach=detach)
+                run = self._submit(key, jobs, previous, force=force, detach=detach)
                 if run.new:
                     return StartedRun(run.id, key, is_new=True)
                 # An identical command on another host was faster. The lock file is not this command's to keep.
@@ -255,27 +258,6 @@ class RunStarter:
                 self._locks.remove(key)
                 previous = self._client.get_status(run.id, max_tasks=0)
                 force = False
-
-    def warn_of_failures(self) -> None:
-        """Name the tasks of a new run on another host that are expected to fail, while the user is still there.
-
-        Only that host can tell whether an absolute path exists. A forced dry run finds out without hashing any file.
-        """
-        if not self._host or self._submitted is None or self._workflow.function is not None:
-            return
-        # A run in place was checked on the host, where a forced run would stop at the outputs that are up to date.
-        if "client_directory" in self._submitted:
-            return
-        try:
-            view = self._client.dry_run(self._submitted, self._workflow.params, force=True, **self._options)
-        except WarrenerError as error:  # The run has started, and does not depend on this.
-            self._follower.notify(f"warning: the inputs on {self._host} were not checked: {error}")
-            return
-        failing = [task for task in view.tasks if task.action == "fail"]
-        for task in failing[:MAX_NAMED_FAILURES]:
-            self._follower.notify(f"warning: {task.name} will fail: {task.reason}")
-        if others := failing[MAX_NAMED_FAILURES:]:
-            self._follower.notify(f"warning: {len(others):,} more will fail; --dry-run lists them")
 
     def finish(self, run: StartedRun) -> None:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
@@ -483,7 +465,7 @@ class RunStarter:
             self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
         return resumed
 
-    def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:
+    def _submit(self, key: str, jobs: int | None, previous: RunView | None, *, force: bool, detach: bool) -> Run:
         others = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=100)
         if not detach:
             self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
@@ -500,12 +482,16 @@ class RunStarter:
             on_progress=self._follower.notify,
             choose=self._choose,
         )
-        if self._follower.is_observed and workflow.function is None:
-            self._announce_copies(definition, force=force)
+        if workflow.function is None:
+            view = self._predict_failures(definition, previous, force=force)
+            if view is not None:
+                # Another run in the directory may still change the files.
+                self._report_failures(view, stops=self._stops_early and not others)
+            if self._follower.is_observed:
+                self._announce_copies(definition, force=force)
         run = self._run = self._client.submit(definition, workflow.params, **options)
         if run.new:
             self._has_started_run = True
-            self._submitted = definition
             name = self._workflow.definition.name
             self._follower.notify(
                 f"Started run {run.id} of {name}{self._describe_target(self._options.get('target'))}."
@@ -515,6 +501,33 @@ class RunStarter:
             if ids := [other.id for other in others if other.workflow == name]:
                 self._follower.notify(f"warning: {name} is also running in this directory as {', '.join(ids[:3])}")
         return run
+
+    def _predict_failures(
+        self, definition: dict[str, Json], previous: RunView | None, *, force: bool
+    ) -> DryRunView | None:
+        """Return a dry run, unless it would foresee no failure. `previous` is the last run of the same work."""
+        workflow = self._workflow
+        predict = partial(self._client.dry_run, definition, workflow.params, **self._options)
+        with suppress(ConflictError):  # The run is too large for a dry run.
+            if self._host:
+                # Only that host sees its files. A forced dry run looks at them without hashing any.
+                view = predict(force=True)
+                return predict() if view.count("fail") and not force else view
+            if not self._stops_early:
+                return None
+            if may_stop(workflow.definition, workflow.params, previous, force=force):
+                return predict(force=force)
+        return None
+
+    def _report_failures(self, view: DryRunView, *, stops: bool) -> None:
+        """Refuse a run that must fail. On another host, name the other expected failures while the user is there."""
+        if stops:
+            raise_foreseen_stops(view)
+        failing = [task for task in view.tasks if task.action == "fail" and self._host]
+        for task in failing[:MAX_NAMED_FAILURES]:
+            self._follower.notify(f"warning: {task.name} will fail: {task.reason}")
+        if others := failing[MAX_NAMED_FAILURES:]:
+            self._follower.notify(f"warning: {len(others):,} more will fail; --dry-run lists them")
 
     def _announce_copies(self, definition: dict[str, Json], *, force: bool) -> None:
         """Say before a run starts how much it copies, if the jobs that are certain to run have large sources.

@@ -118,13 +118,14 @@ def run_to_end(
             terminal gets a login code.
         **options: `profile`, `target`, `batch_options`, `pilots` and `on` for `connect`, and further arguments for
             `Client.submit`, such as `priority` and `tags`. The latter apply only to a new run. `choose` is for
-            `Client.rerun`, if an interrupted run is resumed.
+            `Client.rerun`, if an interrupted run is resumed. `stops_early=False` starts even a run that must fail.
 
     Yields:
         The finished run. An embedded server stays up until the context ends, so that results can be fetched.
 
     Raises:
-        InvalidWorkflowError: If the parameters are invalid, or the server rejects the workflow.
+        InvalidWorkflowError: If the parameters are invalid, the server rejects the workflow, or a dry run foresees
+            that the run must fail.
         UnavailableError: If the server cannot be reached at first. Later outages are waited out.
         KeyboardInterrupt: After one of the signals, once the tasks have stopped.
     """
@@ -143,7 +144,6 @@ def run_to_end(
                     run = follower.retry(start)
                     remember_run(workflow.project or workflow.directory, run.id, connection.location)
                     follower.retry(partial(connection.supply_env, run.id))
-                    starter.warn_of_failures()
                     _notify_of_page(follower, run, None if connection.location else link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
@@ -191,7 +191,6 @@ def start_detached(
         remember_run(workflow.project or workflow.directory, run.id, connection.location)
         connection.supply_env(run.id)
         connection.keep_running()
-        starter.warn_of_failures()
         _notify_of_page(follower, run, None if connection.location else link_stream)
         return DetachedRun(run, _format_command_prefix(connection, workflow))
 
@@ -257,6 +256,8 @@ def _create_starter(
     state_dir = connection.state_dir or Settings.read().state
     options = options | {"target": connection.target}
     choose = options.pop("choose", ())
+    goes_on = workflow.definition.definition.get("on_failure") == "continue"  # Its author wants what can be computed.
+    stops_early = options.pop("stops_early", True) and not goes_on
     return RunStarter(
         follower,
         workflow,
@@ -267,6 +268,7 @@ def _create_starter(
         host=connection.location.host if connection.location else "",
         supply_env=connection.supply_env,
         choose=choose,
+        stops_early=stops_early,
     )
 
 

@@ -443,7 +443,14 @@ class KnownRun:
 
     def list_items(self, n: int) -> list[Mapping[str, Json]]:
         """Return the known variables for each instance of a task. One without any stands for the unknown ones."""
-        found: list[Mapping[str, Json]] = []
+        found = [*self._iter_items(n)]
+        return [*found, {}] if not found or n in self._partial else found
+
+    def get_first_item(self, n: int) -> Mapping[str, Json]:
+        """Return the first result of `list_items`."""
+        return next(self._iter_items(n), {})
+
+    def _iter_items(self, n: int) -> Iterator[Mapping[str, Json]]:
         for item in (item for item in self.items.get(n, ()) if not item.is_skipped):
             gathered = {
                 text: [file.values for file in files]
@@ -451,8 +458,7 @@ class KnownRun:
                 if not files or files[0].values
             }
             variables = {name: value for name, value in item.variables.items() if value != UNKNOWN}
-            found.append(build_context({"known": {}, "gathered": gathered}, {}, variables))
-        return [*found, {}] if not found or n in self._partial else found
+            yield build_context({"known": {}, "gathered": gathered}, {}, variables)
 
     def list_upstream_outputs(self, n: int) -> list[str]:
         """Return what the tasks before one may write, which a job without `inputs` gets."""

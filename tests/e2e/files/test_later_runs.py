@@ -10,6 +10,9 @@ import pytest
 
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
+from warrener.api.runs import RunDetailView
+from warrener.local.early_stops import may_stop
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 
 @pytest.fixture
@@ -196,3 +199,76 @@ def test_copies_of_private_outputs_leave_the_project_only_with_their_unit(tmp_pa
         result = terminal.run("run", "w.yaml", "-p", 'samples=["b"]', *options)
         assert "parts/a3, which no task of this run has written" in result.stdout + result.stderr
     assert "a3" in list_files(tmp_path / "parts")
+
+
+def test_foreseen_stop_comes_before_the_first_job(tmp_path: Path, terminal: Terminal) -> None:
+    tasks = {
+        "first": {"outputs": "first", "shell": "touch first"},
+        "last": {"inputs": "first", "outputs": "last", "shell": "echo new >> last"},
+    }
+    write_workflow(tmp_path, tasks, defaults={"workdir": "project"})
+    (tmp_path / "last").write_text("old\n")
+    refused = terminal.run("run", "w.yaml")
+    assert (refused.returncode, (tmp_path / "first").exists()) == (2, False)
+    assert "last would fail: add `old_outputs: replace`" in refused.stderr
+    partial = terminal.run("run", "w.yaml", "--publish-partial")
+    assert (partial.returncode, (tmp_path / "first").exists()) == (1, True)
+    assert "repeat the command" not in refused.stderr + partial.stdout + partial.stderr
+
+
+def test_only_a_changed_project_needs_a_dry_run_for_its_old_outputs(tmp_path: Path, terminal: Terminal) -> None:
+    tasks = {
+        "first": {"inputs": "data/a", "outputs": "first", "shell": "cp data/a first", "old_outputs": "replace"},
+        "last": {"inputs": "data/b", "outputs": "last", "shell": "cp data/b last"},
+    }
+    write_workflow(tmp_path, tasks, defaults={"workdir": "project"})
+    (tmp_path / "data").mkdir()
+    for name in "ab":
+        (tmp_path / "data" / name).write_text("1")
+    terminal.check_output("run", "w.yaml")
+    previous = RunDetailView.model_validate_json(terminal.run("status", "last", "--json").stdout)
+    workflow = json.loads((tmp_path / "w.yaml").read_text()) | {"directory": str(tmp_path)}
+    assert not may_stop(WorkflowDefinition.parse(workflow), {}, previous)
+    for name in "ab":
+        (tmp_path / "data" / name).write_text("2")
+    assert (terminal.run("run", "w.yaml").returncode, (tmp_path / "first").read_text()) == (2, "1")
+
+
+@pytest.mark.parametrize("to", ["results", "."])
+def test_outputs_behind_links_are_read_cached_and_published(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, terminal: Terminal, to: str
+) -> None:
+    scratch = tmp_path_factory.mktemp("scratch")
+    (scratch / "aligned").mkdir()
+    for name in ("aligned", "big"):
+        (tmp_path / name).symlink_to(scratch / name)
+    align = {"outputs": ["aligned/", "big"], "shell": "echo {{ params.n }} | tee -a aligned/a >> big"}
+    tasks = {
+        "align": align | {"workdir": "project", "old_outputs": "replace"},
+        "total": {"inputs": ["aligned/", "big"], "outputs": "total", "shell": "cat aligned/* big > total"},
+    }
+    write_workflow(tmp_path, tasks, params={"n": 1}, publish={"files": ["aligned/", "big", "total"], "to": to})
+    for n in "12":
+        assert "warning" not in terminal.check_output("run", "w.yaml", "-p", f"n={n}")
+    assert "0 ran, 2 cached" in terminal.check_output("run", "w.yaml", "-p", "n=2")
+    assert [(tmp_path / to / name).read_text() for name in ("aligned/a", "big", "total")] == ["2\n", "2\n", "2\n2\n"]
+    assert [(tmp_path / name).is_symlink() for name in ("aligned", "big")] == [True, True]
+
+
+def test_pattern_does_not_replace_the_directory_of_an_earlier_task(tmp_path: Path, terminal: Terminal) -> None:
+    tasks = {
+        "a": {"outputs": "out/plots/a", "shell": "touch out/plots/a"},
+        "b": {"needs": ["a"], "inputs": "w.yaml", "outputs": "out/*", "shell": "mkdir out/plots; touch out/plots/b"},
+    }
+    write_workflow(tmp_path, tasks)
+    result = terminal.run("run", "w.yaml")
+    assert "would drop out/plots/a of an earlier task; list out/plots/ in inputs too" in result.stdout + result.stderr
+
+
+def test_log_of_a_task_without_outputs_is_published_if_it_exists(tmp_path: Path, terminal: Terminal) -> None:
+    (tmp_path / "loud.py").write_text("open(snakemake.log[0], 'w').write('valid')")
+    (tmp_path / "quiet.py").write_text("pass")
+    tasks = {name: {"log": f"{name}.log", "script": f"{name}.py"} for name in ("loud", "quiet")}
+    write_workflow(tmp_path, tasks, publish=["loud.log", "quiet.log"])
+    terminal.check_output("run", "w.yaml")
+    assert list_files(tmp_path / "results") == {"loud.log"}

@@ -200,8 +200,15 @@ def test_login_node_shares_the_cache_although_the_user_has_another_name_there(pr
     assert "0 ran, 1 cached" in output
 
 
-def test_detached_run_warns_at_once_of_a_missing_input_and_a_wrong_partition(project: Project) -> None:
+def test_run_is_refused_if_the_cluster_lacks_an_input(project: Project) -> None:
     project.write("w.yaml", tasks={"count": {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}"}})
+    output = project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach", exit_code=2)
+    assert "count would fail: the job's input /absent/reads.fq does not exist" in output
+
+
+def test_detached_run_warns_at_once_of_an_allowed_failure_and_a_wrong_partition(project: Project) -> None:
+    count = {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}", "allow_failure": True}
+    project.write("w.yaml", tasks={"count": count})
     output = project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach", "--batch-options=--partition=lnog")
     assert "warning: count will fail: the job's input /absent/reads.fq does not exist" in output
     assert "warning: Slurm rejects a job with this run's batch options" in output

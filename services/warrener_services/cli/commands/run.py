@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
+from warrener.core.errors import FailureCause, InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener.model.task_states import TaskRole
 from warrener_services.cli.command_groups import command
@@ -54,6 +54,8 @@ if TYPE_CHECKING:
 
 _SNAKEFILE = "a Snakefile"
 _INVALID_PREFIX = f"{InvalidWorkflowError.__module__}.{InvalidWorkflowError.__name__}: "
+_PERMANENT_CAUSES = (FailureCause.REJECTED, FailureCause.TEMPLATE, FailureCause.ERROR)
+"""The failures that the same command usually meets again, such as old outputs or a missing input."""
 _EXCLUSIONS = {
     "--publish-partial": ("--detach", "--in-process"),
     "--touch": ("--force", "--check-inputs", "--detach", "--in-process", "--publish-partial"),
@@ -82,7 +84,7 @@ _EPILOG = """
   warrener run Snakefile results/all.vcf --keep-going
   warrener run variants.yaml --detach       # continue in the background
 
-The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an option is invalid, and 130 after Ctrl-C.
+The exit code is 0 if the run succeeds, 1 if it fails, 2 if it is refused before it starts, and 130 after Ctrl-C.
 """
 
 
@@ -210,7 +212,7 @@ def run(
         _show_dry_run(workflow, profile, options, as_json=as_json)
         return
     print_schedule_hint(workflow)
-    options |= {"jobs": jobs, "profile": profile}
+    options |= {"jobs": jobs, "profile": profile, "stops_early": not (touch or publish_partial)}
     if detach:
         raise typer.Exit(_start_detached(workflow, options, as_json=as_json, quiet=quiet))
     if touch:
@@ -338,7 +340,7 @@ def _run_to_end(
             summary,
             as_json=as_json,
             state_dir=done.connection.state_dir,
-            retry_hint=hint + _format_retry_hint(workflow, done.id),
+            retry_hint=hint + _format_retry_hint(workflow, summary),
             ui_hint=done.ui_hint,
         )
 
@@ -370,13 +372,16 @@ def _is_snakefile(workflow: LoadedWorkflow) -> bool:
     return workflow.function is not None and workflow.function.__module__.startswith("warrener.")
 
 
-def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
+def _format_retry_hint(workflow: LoadedWorkflow, summary: RunSummary) -> str:
     from warrener.client.workflow_files import has_driver
 
     if _is_snakefile(workflow):
         return "To try again, repeat the command. Snakemake keeps what has finished."
     if not has_driver(workflow.definition.definition):
+        if summary.failure and summary.failure.task.cause in _PERMANENT_CAUSES:
+            return "Correct the cause above before the next run. Cached results are reused."
         return "To try again, repeat the command. Cached results are reused."
+    run = summary.run.id
     return (
         f"To continue after the finished calls: warrener rerun {run} --watch (add --with FILE after an edit)\n"
         "Repeating the command starts again, and reuses only cached results."

@@ -15,6 +15,7 @@ cache_lookups.py   whether a task would use a cached result
 recreation.py      the cached tasks that would run again for their temporary outputs
 touch.py           whether `--touch` accepts a job's outputs
 job_starts.py      what the jobs get copied, or why they could not start
+stops.py           which failures are certain to fail the run
 environments.py    the environments of earlier runs
 publishing.py      what becomes of earlier results
 

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.storage.site_files import SiteFileClient
@@ -31,6 +31,12 @@ class DryRunContext:
     run: RunRow
     files: SiteFileClient
     near: RunRow | None = None
+
+    def has_wait(self, task: TaskPlan) -> bool:
+        """Return whether a task waits for a time, a person or an event. Files may change meanwhile."""
+        written = self.definition.definition
+        has_sensor = bool(written.get("awaits")) or "awaits" in written["tasks"].get(task.name, ())
+        return has_sensor or task.policy.approve is not None or bool(task.policy.delay_s)
 
 
 async def yield_to_requests(index: int | None) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from warrener.api.runs import DryRunAction
+from warrener.formats.json_utils import Json
 from warrener.messages.files import Layer
 from warrener.model.task_states import TaskState
 from warrener.workflows.planning.map_items import MapItem
@@ -35,6 +36,10 @@ class Prediction:
         assumed_tables: The `unchanged` tables and the `same_matches` of its upstream tasks.
         missing: Its temporary outputs, if a cache hit would come without them.
         producers: The tasks and items whose temporary outputs it may read.
+        n: The number of its task.
+        job: The spec of a job that would start, as far as it can be rendered.
+        may_be_cached: Whether it would fail only if the new result of `depends_on` differs from the last one.
+        stops_run: See `stops.py`.
     """
 
     name: str
@@ -55,6 +60,10 @@ class Prediction:
     same_matches: Sequence[str] = ()
     last_found: Sequence[str] = ()
     assumed_tables: Sequence[str] = ()
+    n: int = 0
+    job: Mapping[str, Json] = field(default_factory=dict)
+    may_be_cached: bool = False
+    stops_run: bool = False
 
     @property
     def is_assumed(self) -> bool:

@@ -36,6 +36,7 @@ from warrener_services.gateway.dry_run.predictions import Prediction, TaskOutcom
 from warrener_services.gateway.dry_run.publishing import forecast_publishing
 from warrener_services.gateway.dry_run.recreation import list_producers, predict_recreation
 from warrener_services.gateway.dry_run.rendering import get_spec, render_known_parts, render_task
+from warrener_services.gateway.dry_run.stops import mark_stops
 from warrener_services.gateway.dry_run.touch import TouchedJob, check_touched
 from warrener_services.gateway.dry_run.upstream_files import UpstreamFiles
 from warrener_services.gateway.storage.site_files import SiteFileClient
@@ -95,6 +96,8 @@ class _RunPredictor:
         self._touched: list[TouchedJob] = []
         self._assumed_upstream: Sequence[str] = ()
         """The assumed tables upstream of the task that is being predicted."""
+        self._n = 0
+        """The number of that task."""
 
     async def predict(self) -> int:
         """Predict all tasks, and return the bytes that their jobs would get copied."""
@@ -104,6 +107,7 @@ class _RunPredictor:
             if task.policy.is_finally or not unfinished.keys().isdisjoint(task.needs):
                 await self._finish(unfinished)
             self._assumed_upstream = self.tables.list_upstream(task)
+            self._n = task.n
             if task.role is TaskRole.PUBLISH:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = TaskOutcome([Prediction(task.name, "run")])
                 if message := describe_missing_result(task.spec, self._outcomes.iter_writers):
@@ -121,7 +125,9 @@ class _RunPredictor:
                 self._outcomes[task.n] = await self._predict_task(task)
                 unfinished[task.n] = task
         await self._finish(unfinished)
-        return await self._jobs.measure_copies()
+        copied_bytes = await self._jobs.measure_copies()
+        mark_stops(dry_run, self._graph, self.listed)
+        return copied_bytes
 
     async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
         """Complete the predictions for some tasks that do not depend on each other, and then clear `tasks`."""
@@ -140,6 +146,7 @@ class _RunPredictor:
 
     def _add(self, prediction: Prediction) -> Prediction:
         prediction.assumed_tables = self._assumed_upstream
+        prediction.n = self._n
         self.listed.append(prediction)
         return prediction
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
-from warrener.messages.files import MAX_PLANNED_PATHS, Layer
+from warrener.messages.files import Layer
 from warrener.model.task_states import TaskRole
 from warrener.workflows.planning.item_paths import OutputIndex
 from warrener.workflows.planning.plan import TaskPlan
@@ -110,24 +109,19 @@ class UpstreamFiles:
             return min(writers, key=is_uncertain)
         return [layer for layers in upstream.layers for layer in layers]
 
-    def list_planned(self, task: TaskPlan, body: Mapping[str, Any]) -> list[str]:
-        """Return what the upstream tasks that are not cached may write among the inputs and outputs of a job."""
+    def list_planned(self, task: TaskPlan, paths: Sequence[str]) -> list[str]:
+        """Return what the upstream tasks that are not cached may write among some paths of a job."""
         upstream = self._get_upstream(task)
-        paths = [path for name in ("inputs", "outputs") for path in body.get(name, ()) if isinstance(path, str)]
         writers = self._writers.find(paths, {*upstream.whole, *(n for n, _ in upstream.followed)})
-        planned = sorted({pattern for writer in writers for pattern in writer.writes} - {ANY_FILE})
-        return planned if len(planned) <= MAX_PLANNED_PATHS else [ANY_FILE]
+        return sorted({pattern for writer in writers for pattern in writer.writes} - {ANY_FILE})
 
     def may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
-        if task.policy.is_dynamic or self._dry_run.definition.definition.get("awaits"):
+        if task.policy.is_dynamic:
             return True
-        written = self._dry_run.definition.definition["tasks"]
         upstream = {one.n for one in self._graph.list_upstream(task.n)}
         return any(
-            other.policy.approve
-            or other.policy.delay_s
-            or "awaits" in written.get(other.name, ())
+            self._dry_run.has_wait(other)
             or (other is not task and may_create_any_file(self._dry_run.definition.task_templates[other.n]))
             for other in self._dry_run.plan.tasks
             if other is task or other.n in upstream

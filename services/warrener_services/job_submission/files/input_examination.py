@@ -14,7 +14,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -59,6 +59,7 @@ from warrener.sdk.watching.write_log import Writes
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import KnownInputsError
+from warrener.workflows.future_inputs import add_planned_files
 from warrener.workflows.item_sources import (
     list_remote_glob_items,
     read_page,
@@ -71,6 +72,7 @@ from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.local_host import LocalJobHost
+from warrener_services.job_submission.files.replaced_directories import check_replaced_directories
 from warrener_services.job_submission.inputs.absent_files import digest_absent_files, load_absent_files
 from warrener_services.job_submission.inputs.changed_inputs import ChangeFinder
 from warrener_services.job_submission.inputs.input_traces import (
@@ -93,7 +95,7 @@ from warrener_services.job_submission.project.old_outputs import (
 )
 from warrener_services.job_submission.project.output_makers import Maker
 from warrener_services.job_submission.project.output_places import OutputPlaces
-from warrener_services.job_submission.project.output_swap import check_complete
+from warrener_services.job_submission.project.output_swap import check_complete, has_open_swap
 from warrener_services.job_submission.project.publishing_forecast import ForecastRequest, forecast_publishing
 from warrener_services.job_submission.project.touched_outputs import list_project_outputs, select_touched_outputs
 
@@ -185,6 +187,11 @@ class _Batch:
     @property
     def is_dry_run(self) -> bool:
         return "run" not in self.dispatch.model_fields_set
+
+    @cached_property
+    def listing_reader(self) -> SourceReader:
+        """Finds files without reading their contents."""
+        return SourceReader(self.reader.access, None, self.env)
 
     async def load(self, layers: Iterable[Layer], uploads: Iterable[object]) -> None:
         """Get what `InputExaminer._select` needs from the stores. A failed upload affects only the jobs that use it."""
@@ -487,25 +494,33 @@ class InputExaminer:
         """Return the bytes that a job would get copied of those inputs that exist already. This blocks.
 
         Raises:
-            TaskFailedError: If files of earlier runs would keep the job from starting in the workflow's directory.
+            TaskFailedError: If the job could not start, even after its upstream tasks have written what they plan to.
         """
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
         upstream = build_view(query.layers, batch.manifests)
-        if (directory := self._files.get_project_dir(spec)) is not None:
-            resolver = InputResolver(spec, upstream, SourceReader(self._files.access, None))
-            inputs = resolver.resolve(is_private=False, missing_ok=True)
-            files = [entry for entry in inputs.entries if entry.kind != "directory"]
-            is_exact = {*spec.inputs} <= {entry.path for entry in files}
-            outdated = [] if is_exact else list_outdated_deliveries(directory, upstream)
-            check_stale_inputs(directory, spec, inputs, upstream, [*query.planned, *outdated])
-            delivered = [entry.path for entry in files if not entry.source]
-            places = OutputPlaces(directory, spec, self._files.access).list_targets()
-            given = [*query.planned, *delivered]
-            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, given, places=places)
-            return 0
+        directory = self._files.get_project_dir(spec)
+        is_private = directory is None
         upload = _unwrap(batch.uploads.get(spec.code))
-        inputs = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload).resolve(missing_ok=True)
-        return self._copies.measure(spec, inputs.entries, batch.files.local)
+        reader = batch.listing_reader
+        resolver = InputResolver(spec, upstream, reader, upload if is_private else None)
+        inputs = resolver.resolve(is_private=is_private, missing_ok=True)
+        if not any("{{" in name for name in spec.inputs):
+            future = add_planned_files(spec, upstream, query.planned, inputs)
+            all_inputs = InputResolver(spec, future, reader, upload).resolve(is_private=is_private)
+            if spec.upstream_outputs:
+                _check_named_inputs(spec, all_inputs, reader)
+            check_replaced_directories(spec, spec.outputs, upstream, is_private=is_private)
+        if directory is None:
+            return self._copies.measure(spec, inputs.entries, batch.files.local)
+        files = [entry for entry in inputs.entries if entry.kind != "directory"]
+        is_exact = {*spec.inputs} <= {entry.path for entry in files}
+        outdated = [] if is_exact else list_outdated_deliveries(directory, upstream)
+        check_stale_inputs(directory, spec, inputs, upstream, [*query.planned, *outdated])
+        if not has_open_swap(directory, spec, query.task):  # Settling that would change the files.
+            places = OutputPlaces(directory, spec, self._files.access).list_targets()
+            given = [*query.planned, *(entry.path for entry in files if not entry.source)]
+            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, given, places=places)
+        return 0
 
     async def _discount_own_changes(self, batch: _Batch, query: InputQuery, selected: SelectedInputs) -> str | None:
         """Return the `project_outputs` of a finished job, as if the later jobs of its chain had not written there."""
@@ -622,6 +637,9 @@ class InputExaminer:
         )
         if given is None and spec.upstream_outputs:
             _check_named_inputs(spec, inputs, batch.reader)
+        has_finished = given is not None or (isinstance(job, InputQuery) and job.recorded is not None)
+        if not has_finished:
+            check_replaced_directories(spec, spec.outputs, upstream, is_private=project_dir is None)
         fix_versions = None
         if batch.versions is not None and given is None:
             is_private = project_dir is None
