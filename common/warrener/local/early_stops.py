@@ -20,11 +20,12 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView
+from warrener.files.patterns import iter_source_paths
 from warrener.formats.json_utils import Json
 from warrener.model.run_states import RunState
 from warrener.model.task_kinds import TaskKind
 from warrener.workflows.future_inputs import add_planned_files
-from warrener.workflows.job_inputs import InputResolver, SourceReader, iter_source_paths
+from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.sources import KnownRun, list_outputs

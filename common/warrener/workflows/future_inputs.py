@@ -4,16 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from warrener.files.manifest import (
-    EMPTY_DIGEST,
-    Entry,
-    FileView,
-    Manifest,
-    PathPatterns,
-    is_inner_path,
-    iter_parents,
-    may_overlap,
-)
+from warrener.files.manifest import EMPTY_DIGEST, Entry, FileView, Manifest, is_inner_path
+from warrener.files.patterns import PathPatterns, iter_parents, may_overlap
 from warrener.workflows.job_inputs import JobInputs
 from warrener.workflows.spec.task_kinds import JobSpec
 

@@ -12,7 +12,7 @@ from functools import cache
 from pydantic import ValidationError
 
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.files.manifest import PathPatterns, may_overlap
+from warrener.files.patterns import PathPatterns, may_overlap
 from warrener.formats.json_utils import Json
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import TaskState

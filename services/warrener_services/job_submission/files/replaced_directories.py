@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.files.manifest import FileView, PathPatterns
+from warrener.files.manifest import FileView
+from warrener.files.patterns import PathPatterns
 from warrener.files.workspace import format_names
 from warrener.workflows.spec.task_kinds import JobSpec
 

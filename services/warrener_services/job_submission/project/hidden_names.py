@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from warrener.files.manifest import iter_parents
+from warrener.files.patterns import iter_parents
 from warrener_services.job_submission.project.output_makers import hash_name
 
 

@@ -21,9 +21,9 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery import STATE_DIR_NAME
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import is_selected
+from warrener.files.patterns import is_selected, match_source_paths
 from warrener.files.workspace import iter_project_files
-from warrener.workflows.job_inputs import list_job_words, match_source_paths
+from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.project.output_makers import USER, OutputMakers, get_version
 

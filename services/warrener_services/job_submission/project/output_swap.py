@@ -31,7 +31,7 @@ from warrener.files.delivery import STATE_DIR_NAME, add_backup_suffix, create_pr
 from warrener.files.digests import lock
 from warrener.files.directory_store import sync_files
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView, PathPatterns, iter_parents
+from warrener.files.manifest import FileView
 from warrener.files.patterns import PathPatterns, iter_parents
 from warrener.files.workspace import format_names, iter_project_files, select_intact_places
 from warrener.fs.ignore_file import create_ignore_file

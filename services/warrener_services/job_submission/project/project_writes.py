@@ -20,7 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import Entry, PathPatterns
+from warrener.files.manifest import Entry
 from warrener.files.patterns import PathPatterns
 from warrener.files.workspace import iter_project_files
 from warrener.formats.json_utils import Json
