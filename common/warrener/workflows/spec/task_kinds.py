@@ -305,13 +305,13 @@ class PublishSpec(TaskKindSpec):
         Field(min_length=1, max_length=MAX_DECLARED_FILES),
         OneOrMany(),
     ]
-    """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
+    """The outputs to deliver: files, directories, or patterns. They keep their relative paths."""
     optional: Annotated[
         tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
         Field(max_length=MAX_DECLARED_FILES),
         OneOrMany(),
     ] = ()
-    """The results that may be missing because their tasks were skipped: files, directories, or patterns with `*`."""
+    """The results that may be missing because their tasks were skipped: files, directories, or patterns."""
     mirror: bool = False
     """Whether to remove the results of earlier runs that `files` matches and that this run has not produced."""
 

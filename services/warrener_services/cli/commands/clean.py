@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from itertools import groupby
@@ -30,6 +32,7 @@ _EPILOG = """
 [bold]Examples[/bold]
   warrener clean --dry-run
   warrener clean --older-than 30d --yes
+  warrener clean --backups --older-than 30d
 
 It keeps what unfinished runs, deployments, and each workflow's latest and latest successful runs use. It never \
 touches your own files, or results in a directory or a bucket. It does delete the results that only the gateway has, \
@@ -46,6 +49,9 @@ def clean(
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be deleted.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Go on although a kept run has lost its files.")] = False,
+    backups: Annotated[
+        bool, typer.Option("--backups", help="Delete the files in this project's .warrener/backups instead.")
+    ] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
@@ -54,15 +60,23 @@ def clean(
     older_than_s = None if older_than is None else parse_duration_option("--older-than", older_than).total_seconds()
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
-    with open_client() as client:
-        request = partial(client.clean, project=project, older_than_s=older_than_s, force=force)
+    with ExitStack() as stack:
+        request: Callable[..., CleanupView]
+        if backups:
+            from warrener_services.cli.project_backups import clean_backups
+
+            request = partial(clean_backups, older_than_s=older_than_s)
+        else:
+            client = stack.enter_context(open_client())
+            request = partial(client.clean, project=project, older_than_s=older_than_s, force=force)
         done = request(dry_run=dry_run or not yes)
+        verb = "Deleted" if yes and not dry_run else "Would delete"
         if as_json:
             print_json(done)
-        elif _print_result(done, "Deleted" if yes and not dry_run else "Would delete") and not (dry_run or yes):
+        elif _print_result(done, verb, is_backups=backups) and not (dry_run or yes):
             typer.confirm("Delete these permanently?", abort=True)
             done = request(dry_run=False)
-            _print_result(done, "Deleted", has_table=False)
+            _print_result(done, "Deleted", is_backups=backups, has_table=False)
     if done.errors:
         raise typer.Exit(1)
 
@@ -132,15 +146,18 @@ def usage(
         print_stderr(f"warrener: {problem}")
 
 
-def _print_result(done: CleanupView, verb: str, *, has_table: bool = True) -> bool:
+def _print_result(done: CleanupView, verb: str, *, is_backups: bool, has_table: bool = True) -> bool:
     """Print a result, and return whether it has anything to delete."""
     rows = [(i.kind, f"{i.count:,}", format_size(i.size_bytes), format_one_line(i.place)) for i in done.items]
     if rows and has_table:
         print_table(("WHAT", "COUNT", "SIZE", "WHERE"), rows, right=("COUNT", "SIZE"))
     size = format_size(sum(item.size_bytes for item in done.items))
     has_items = bool(rows or done.cache_entries)
-    summary = f"{verb} {size} and {done.cache_entries:,} cached results." if has_items else "Nothing to delete."
-    print_line(f"{summary} Runs that keep their files: {done.kept_runs:,}.")
+    if is_backups:
+        print_line(f"{verb} {size}." if has_items else "Nothing to delete.")
+    else:
+        summary = f"{verb} {size} and {done.cache_entries:,} cached results." if has_items else "Nothing to delete."
+        print_line(f"{summary} Runs that keep their files: {done.kept_runs:,}.")
     for problem in (*done.warnings, *done.errors):
         print_stderr(f"warrener: {problem}")
     return has_items
