@@ -346,6 +346,8 @@ def _get_parent(pattern: str) -> str:
     head, _, last = pattern.rstrip("/").rpartition("/")
     if PACKAGE in last:
         return PACKAGE
+    if last == UNKNOWN and not head.strip("./"):
+        return UNKNOWN
     return head if head.strip(".") and last != ".." else f"{pattern}/.."
 
 

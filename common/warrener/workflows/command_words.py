@@ -33,6 +33,9 @@ _BACKGROUND_PATTERN = re.compile(r"(?<![&>|<])&(?![&>\w])|\b(?:coproc|setsid)\b"
 _EXPANSION_PATTERN = re.compile(r"\$\{?([A-Za-z_]\w*)")
 _ASSIGNMENT_PATTERN = re.compile(r"(?m)^(?:export |readonly )?(\w+)=[^;\n]*|^[ \t]*(?:for (\w+) in\b|local (\w+))")
 """Matches the assignments that are certain to be executed. An indented one may depend on a condition."""
+_ARITHMETIC_PATTERN = re.compile(r"\$\(\(([^\n]{0,200}?)\)\)")
+_ENVIRONMENT_PATTERN = re.compile(r"\$\{!\w+\}|\b(?:printenv|ENVIRON|getenv)\b|\bENV[{\[]")
+"""Matches where a command may look up a variable by a name without `$`."""
 _MAX_WORD_LENGTH = 4096
 _R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
 
@@ -112,6 +115,9 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
     documents = (dedent(found[3]) for found in _PYTHON_DOCUMENT_PATTERN.finditer(script)) if "<<" in script else ()
     code = (CommandWord(text, is_fragment=True, use="python") for text in documents)
     words = [*(word for command in commands for word in _split_command(command)), *redirects.values(), *code]
+    lookups = script if _ENVIRONMENT_PATTERN.search(script) else " ".join(_ARITHMETIC_PATTERN.findall(script))
+    names = dict.fromkeys(re.findall(r"(?<![\w$/.-])[A-Z][A-Z0-9_]+\b", lookups))
+    words += (CommandWord(name, is_fragment=True, use="variable") for name in names if f"{name}=" not in script)
     is_left_running = ">(" in script or _BACKGROUND_PATTERN.search(script.rpartition("wait")[2])
     return [*words, BACKGROUND_WORD] if is_left_running else words
 

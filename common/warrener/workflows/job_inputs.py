@@ -26,7 +26,7 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import filterfalse, islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -64,6 +64,7 @@ from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
+from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.workflows.command_words import (
     BACKGROUND_WORD,
     IPYTHON_WORD,
@@ -74,7 +75,13 @@ from warrener.workflows.command_words import (
     list_sourced_words,
     list_variable_words,
 )
-from warrener.workflows.listed_files import JobPaths, describe_undeclared, find_undeclared, select_listed_in_place
+from warrener.workflows.listed_files import (
+    JobPaths,
+    describe_undeclared,
+    find_undeclared,
+    list_shell_listings,
+    select_listed_in_place,
+)
 from warrener.workflows.script_uses import Listing, ScriptRequest, ScriptScanner, ScriptUses
 
 if TYPE_CHECKING:
@@ -152,7 +159,7 @@ class SourceReader:
 
     def __init__(self, access: LocalAccess, digests: DigestCache | None, env: Mapping[str, str] | None = None) -> None:
         self.access = access
-        self._env = env or {}
+        self.env = env or {}
         self._digests = digests
         self._known: dict[str, tuple[int, int, str]] = {}
         """The modification time, size and digest of each file that has been read."""
@@ -199,7 +206,7 @@ class SourceReader:
             return False
 
         if (directory, request) not in self._script_uses:
-            scanner = self._scanners.setdefault(directory, ScriptScanner(directory, is_allowed, self._env))
+            scanner = self._scanners.setdefault(directory, ScriptScanner(directory, is_allowed, self.env))
             self._script_uses[directory, request] = scanner.scan(ScriptRequest(*json.loads(request)))
         return self._script_uses[directory, request]
 
@@ -424,6 +431,7 @@ class InputResolver:
         missing_ok: bool = False,
         left: Collection[str] = (),
         tried: Iterable[str] = (),
+        planned: Collection[str] = (),
     ) -> JobInputs:
         """List everything that the job reads.
 
@@ -435,6 +443,7 @@ class InputResolver:
             missing_ok: Whether to ignore that inputs do not exist, because upstream tasks may not have run.
             left: The real paths of the files that a cached function has written when it last ran.
             tried: The paths that a cached function has tried to open. Those that exist now are inputs.
+            planned: The paths and the patterns that the other tasks of the workflow are going to write.
 
         Raises:
             TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
@@ -462,7 +471,8 @@ class InputResolver:
                 f"the job's script uses {', '.join(outside[:_MAX_NAMED_PATHS])} outside the workflow's directory; add "
                 "that to inputs, or give the task `workdir: project`",
             )
-        undeclared, listed = self._check_listings(declared) if self._listings else ([], [])
+        self._listings.update(list_shell_listings(words))
+        undeclared, listed = self._check_listings(declared, planned) if self._listings else ([], [])
         if undeclared and not missing_ok:
             raise TaskFailedError(FailureCause.REJECTED, describe_undeclared(undeclared))
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
@@ -500,7 +510,7 @@ class InputResolver:
             written=self._script_outputs,
         )
 
-    def _check_listings(self, declared: Iterable[str]) -> tuple[list[Listing], list[str]]:
+    def _check_listings(self, declared: Iterable[str], planned: Collection[str]) -> tuple[list[Listing], list[str]]:
         """Return the `undeclared` and the `listed` of `JobInputs`, given the paths of the declared inputs."""
         spec = self._spec
         words = {normalize_path(word.text) for word in list_job_words(spec) if word.use == "read"}
@@ -509,14 +519,17 @@ class InputResolver:
         given -= {*self._code, *spec.files, *(one for one in words if one.startswith(_VIRTUAL_DIRECTORIES))}
         given.update(get_input_path(name) for name in spec.inputs if name not in self._found)
         job = JobPaths(given, spec.outputs)
-        undeclared = find_undeclared(self._listings, job, self._iter_missing) if self._is_private else []
+        list_missing = partial(self._iter_missing, planned or spec.workflow_outputs)
+        undeclared = find_undeclared(self._listings, job, list_missing) if self._is_private else []
         return undeclared, select_listed_in_place(self._listings, job, is_private=self._is_private)
 
-    def _iter_missing(self, pattern: str) -> Iterator[str]:
+    def _iter_missing(self, planned: Collection[str], pattern: str) -> Iterator[str]:
         """Yield the sources and the outputs of other tasks that a pattern matches, and that the job does not get."""
         sources = filterfalse(self._is_left_over, self._match_sources(pattern))
         outputs = [entry.path for entry in self._upstream.select(pattern)]
-        outputs += (path for path in self._spec.workflow_outputs if "/" in pattern and is_selected(path, pattern))
+        outputs += (
+            path for path in planned if "/" in pattern and (is_selected(path, pattern) or is_selected(pattern, path))
+        )
         present = {parent for path in self._found for parent in iter_parents(path)}
         return (path for path in (*sources, *outputs) if path not in self._found and path not in present)
 
@@ -905,7 +918,8 @@ class InputResolver:
         base = self._upload.scripts_dir if self._upload and is_uploaded else self._directory
         if base is None:
             return []
-        request = request._replace(search_path=_list_search_path(self._spec, job_words))
+        parameters = sorted(self._spec.params) if request.path == self._spec.notebook else ()
+        request = request._replace(search_path=_list_search_path(self._spec, job_words), parameters=parameters)
         uses = self._reader.scan_script(text := json.dumps(request), base, is_upload=is_uploaded)
         if uses.is_open:  # The script may be told where its modules are.
             values = (value for value, _ in _iter_argument_texts([self._spec.params, self._spec.config]))
@@ -915,7 +929,10 @@ class InputResolver:
         existing = self._uploaded.entries if is_uploaded else {*self._probe("script", text)}
         paths = (path for path in uses.paths if path in existing or path[0] == "/" or self._upstream.select(path))
         if self._spec.function is None:
-            self._listings.update(uses.listings)
+            directories = self._list_given_directories(uses.variables) if uses.open_listings else ()
+            self._listings.update(
+                uses.listings, (one.move_to(path) for path in directories for one in uses.open_listings)
+            )
             self._script_outputs.update(uses.written)
         return [
             *([BACKGROUND_WORD] if any(">(" in text for text in uses.commands) else ()),
@@ -924,6 +941,16 @@ class InputResolver:
             *(CommandWord(path, is_fragment=True, use="literal") for path in paths),
             *(CommandWord(path, is_fragment=True, use="module") for path in uses.modules),
         ]
+
+    def _list_given_directories(self, variables: Iterable[str]) -> list[str]:
+        """Return the directories that a script may get from `params`, `config` or the variables that it inherits."""
+        inherited = [
+            self._reader.env.get(name) for name in variables if name not in (*self._spec.env, *INHERITED_ENV_VARS)
+        ]
+        own = {text for text, _ in _iter_argument_texts([self._spec.params, inherited])}
+        shared = {text for text, _ in _iter_argument_texts(self._spec.config) if not text.startswith("/")}
+        paths = (normalize_path(text) for text in sorted(own | shared) if text.strip("./"))
+        return [path for path in paths if "directory" in self._probe("type", path)]
 
     def _scan_script(self, script: Entry, base: Path) -> list[CommandWord] | None:
         """Return the possible paths in a shell or R script, nothing for other files, or None for a Python script."""

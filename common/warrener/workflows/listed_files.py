@@ -9,15 +9,18 @@ This module also runs on the hosts of jobs, where it can import only the standar
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from warrener.files.patterns import is_selected, may_overlap
+from warrener.workflows.command_words import CommandWord
 from warrener.workflows.script_uses import Listing
 
 _PROJECT_FILE_PATTERN = re.compile(r"(?i).*\.(py|r|rmd|sh|ipynb|ya?ml|toml|lock|md)|__pycache__|license|makefile")
 """The files at the top of most projects. That a script lists them is no sign of a missing input."""
 _SYSTEM_PATTERN = re.compile(r"/(bin|dev|etc|lib\w*|proc|run|sbin|sys|usr)/.*|(/[^/]*|/var/tmp)?/[^/]*\*.*")
+_COMPUTED_PATTERN = re.compile(r"\$(\w+|\{\w+\})|\{[^{}]*(,|\.\.)[^{}]*\}")
+_COMMAND = "its command"
 
 
 class JobPaths(NamedTuple):
@@ -37,6 +40,15 @@ class JobPaths(NamedTuple):
     def writes_to(self, pattern: str) -> bool:
         """Return whether a pattern is for the job's own outputs. Nearly every job has a single file at the top."""
         return any(_may_hold(name, pattern) for name in self.outputs if "*" in name or not _is_at_top(pattern))
+
+
+def list_shell_listings(words: Iterable[CommandWord]) -> Iterator[Listing]:
+    """Yield the patterns below a known directory that have braces, or a variable beside their `*`."""
+    for text in (word.text for word in words if word.use == "read" and not word.is_fragment):
+        if ("$" in text and "*" in text) or ("{" in text and "$" not in text):
+            pattern = re.sub(r"\**\0[\0*]*", "*", _COMPUTED_PATTERN.sub("\0", text)).removeprefix("./")
+            if re.fullmatch(r"/?\w[\w.-]*/[\w./*-]+", pattern):
+                yield Listing(_COMMAND, pattern)
 
 
 def find_undeclared(

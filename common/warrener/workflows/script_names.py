@@ -89,6 +89,8 @@ def find_python_names(script: Source, *imported: Source) -> ScriptNames:
     variables = {name for names in found[Lookup.VARIABLE] for name in names}
     variables.update(name for text in all_texts for name in _EXPANSION_PATTERN.findall(text))
     variables.update(_iter_settings(trees.values()))
+    if UNKNOWN in variables:
+        variables.update(_iter_spelled_variables(trees.values()))
     return ScriptNames(
         {path: one - written for path, one in texts.items()},
         written,
@@ -155,16 +157,27 @@ def _iter_settings(trees: Iterable[ast.Module]) -> Iterator[str]:
             yield UNKNOWN
 
 
+def _iter_spelled_variables(trees: Iterable[ast.Module]) -> Iterator[str]:
+    """Yield the names that code may get from its templates, or by turning its texts and fields into upper case."""
+    nodes = [node for tree in trees for node in list_nodes(tree)]
+    texts = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+    yield from (name for text in texts for name in re.findall(r"\{([A-Z][A-Z0-9_]*)\}", text))
+    if any(isinstance(node, ast.Attribute) and node.attr == "upper" for node in nodes):
+        fields = (ast.unparse(node.target) for node in nodes if isinstance(node, ast.AnnAssign))
+        yield from (name.upper() for name in (*texts, *fields) if name.isidentifier())
+
+
 def _complete_variables(names: set[str], texts: Iterable[str]) -> set[str]:
-    """Replace a name that is wholly computed by all texts that look like the names of variables."""
+    """Replace a name that is wholly computed by all texts that look like names of variables, or like their start."""
     known = {name for name in names if re.fullmatch(r"[\w\0]*[^\W_][\w\0]*", name)}
-    return known if known == names else known | {text for text in texts if re.fullmatch(r"[A-Z][A-Z0-9_]*", text)}
+    found = (text for text in texts if known != names and re.fullmatch(r"[A-Z][A-Z0-9_]*", text))
+    return known | {name + UNKNOWN if name.endswith("_") else name for name in found}
 
 
 def find_r_names(script: str, code: str) -> ScriptNames:
     """Return what an R script names by strings, by `file.path` of strings, and by variables that hold those."""
     texts = set[str]()
-    values = defaultdict[str, list[str]](list)
+    values = defaultdict[str, list[str]](list, {".": ["."]})
 
     def replace(token: re.Match[str]) -> str:
         """Record a text, and return a name that stands for it."""
@@ -183,12 +196,14 @@ def find_r_names(script: str, code: str) -> ScriptNames:
         return values.get(expression.strip()) or [UNKNOWN]
 
     plain = _R_TOKEN_PATTERN.sub(replace, code)
+    plain = re.sub(r"\b([\w.]+)\s*(?:\|>|%>%)\s*([\w.]+)\(", r"\2(\1,", plain)
     for name, expression in re.findall(r"(?m)^[ \t]*([\w.]+)[ \t]*(?:<-|=)(.*)", plain):
         values[name] = [*dict.fromkeys((*values[name], *evaluate(expression)))]
     found = defaultdict[str, list[list[str]]](list)
     for function, arguments in _R_LOOKUP_PATTERN.findall(plain):
-        first = re.match(r"\s*(?:(?:path|paths|x)\s*=)?((?:[^(),]|\([^()]*\))*)", arguments)
-        paths = evaluate(first[1]) if first and first[1].strip() and "=" not in first[1] else ["."]
+        given = [one.rpartition("=") for one in re.findall(r"(?:[^(),]|\([^()]*\))+", arguments)]
+        named = [value for name, _, value in given if name.strip() in ("path", "paths", "x")]
+        paths = evaluate([*named, *(value for name, _, value in given if not name), ""][0] or ".")
         if function not in ("Sys.glob", "Sys.getenv"):
             depth = "**/*" if re.search(r"recurs\w*\s*=\s*T", arguments) else "*"
             paths = [f"{path}/{depth}" for path in paths]

@@ -30,6 +30,7 @@ from warrener.workflows.script_names import ScriptNames, Source, find_python_nam
 
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
 _IPYTHON_PATTERN = re.compile(rf"{SHELL_FUNCTION}|get_ipython|(?<![\w.])(exit|quit)\b".encode())
+_UNKNOWN_START_PATTERN = re.compile(rf"^(\./)*({UNKNOWN}+(/+|\Z)(\./)*)+")
 _INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
 _SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
 
@@ -41,11 +42,13 @@ class ScriptRequest(NamedTuple):
         path: Its path, which is a placeholder if it is a part of the command.
         code: Its text, unless it is a file of the workflow's directory.
         search_path: The entries of the `PYTHONPATH` that the job sets. They may contain `UNKNOWN`.
+        parameters: The variables of a notebook that the job sets.
     """
 
     path: str
     code: str | None = None
     search_path: Sequence[str] = ()
+    parameters: Sequence[str] = ()
 
 
 class Listing(NamedTuple):
@@ -61,6 +64,10 @@ class Listing(NamedTuple):
     pattern: str
     instead: str = ""
 
+    def move_to(self, directory: str) -> Listing:
+        """Return the same listing in a directory."""
+        return self._replace(pattern=posixpath.normpath(f"{directory}/{self.pattern}"))
+
 
 class ScriptUses(NamedTuple):
     """What a script and its modules use.
@@ -70,6 +77,7 @@ class ScriptUses(NamedTuple):
         paths: The texts that may be the paths of files.
         written: The paths to which it only writes.
         listings: The files that it lists.
+        open_listings: The files that it lists in a directory that it learns only when it runs.
         variables: The environment variables that it reads. A name may have `*`.
         commands: The command lines that it may start, or their words.
         is_open: Whether its search path has an unknown entry.
@@ -80,6 +88,7 @@ class ScriptUses(NamedTuple):
     paths: Sequence[str] = ()
     written: Iterable[str] = ()
     listings: Sequence[Listing] = ()
+    open_listings: Sequence[Listing] = ()
     variables: Sequence[str] = ()
     commands: Iterable[str] = ()
     is_open: bool = False
@@ -117,7 +126,8 @@ class ScriptScanner:
         if script.endswith(R_SUFFIXES):
             return self._to_uses(script, find_r_names(script, source.decode(errors="replace")))
         if is_notebook := script.endswith(NOTEBOOK_SUFFIX):
-            source = to_python_source(source)
+            given = (f"\n{name} = given()" for name in request.parameters if name.isidentifier())
+            source = to_python_source(source) + "".join(given).encode()
         uses_ipython = is_notebook and _IPYTHON_PATTERN.search(source) is not None
         found = {script: Source("__main__", script, source)}
         names = find_python_names(found[script])
@@ -157,19 +167,19 @@ class ScriptScanner:
     def _to_uses(self, script: str, names: ScriptNames) -> ScriptUses:
         paths = _list_paths(names.texts)
         listings = set[Listing]()
+        open_listings = set[Listing]()
         for patterns in names.listings:
-            tails = [re.sub(f"^(\\./)?[{UNKNOWN}/]*{UNKNOWN}/", "", one) for one in patterns if _has_unknown_start(one)]
-            instead = next((f"**/{_to_glob(tail)}" if tail.strip("*/") else "*/*" for tail in tails), "")
-            for pattern in (one for one in patterns if not _has_unknown_start(one)):
+            tails = [_UNKNOWN_START_PATTERN.sub("", one) for one in patterns if _UNKNOWN_START_PATTERN.match(one)]
+            instead = next((_widen(tail) for tail in tails), "")
+            for pattern in (one for one in patterns if not _UNKNOWN_START_PATTERN.match(one)):
                 wider = instead or (_to_glob(pattern) if UNKNOWN in pattern else "")
                 listings.add(Listing(script, _to_glob(pattern), wider))
-            # An unknown directory may be any that the script names, for example as the default of an option.
-            directories = [path for path in paths if tails and path[0] != "/" and os.path.isdir(self._join(path))]
-            listings.update(
-                Listing(script, _to_glob(f"{one}/{tail}"), instead) for one in directories for tail in tails
-            )
+            open_listings.update(Listing(script, _to_glob(tail), instead) for tail in tails if tail)
+        # An unknown directory may be any that the script names, for example as the default of an option.
+        directories = [path for path in paths if open_listings and path[0] != "/" and os.path.isdir(self._join(path))]
+        listings.update(listing.move_to(directory) for directory in directories for listing in open_listings)
         variables = sorted(name.replace(UNKNOWN, "*") for name in names.variables)
-        return ScriptUses((), paths, names.written, sorted(listings), variables, names.commands)
+        return ScriptUses((), paths, names.written, sorted(listings), sorted(open_listings), variables, names.commands)
 
     def _join(self, path: str) -> str:
         return os.path.join(self._directory, path)
@@ -250,8 +260,9 @@ def _list_imports(file: Source, computed: Sequence[str]) -> set[str]:
     return {*iter_imports(parse_any_source(file.content), package), *absolute}
 
 
-def _has_unknown_start(pattern: str) -> bool:
-    return pattern.removeprefix("./").startswith(f"{UNKNOWN}/") or pattern.removeprefix("./") == UNKNOWN
+def _widen(tail: str) -> str:
+    """Return the pattern for what may be listed in any directory."""
+    return f"**/{_to_glob(tail).removeprefix('**/')}" if tail.strip("*/") else "*/*"
 
 
 def _to_glob(pattern: str) -> str:

@@ -68,8 +68,8 @@ from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 
 _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
-_CODE_PATTERN = re.compile(r'needs_directory|python|"files"')
-"""Matches the spec of each job that may run a script."""
+_CODE_PATTERN = re.compile(r'needs_directory|python|"files"|/[^ ]{0,100}(\$|\{[^{ ]*,)')
+"""Matches the spec of each job that may run a script, or compute a path."""
 _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _MAX_SAMPLED_ITEMS = 20
@@ -214,6 +214,8 @@ def find_missing_inputs(
 def _find_undeclared_listings(run: KnownRun) -> Iterator[ValidationProblem]:
     """Yield a problem for each task whose scripts list files of the project that its jobs would not get."""
     reader = SourceReader(_OWN_FILES, None)
+    outputs = {normalize_path(to_wildcards(path)) for task in run.templates for path in list_outputs(task)}
+    planned = [path for path in outputs if path.partition("/")[0].strip("*.")]
     for task in (task for task in run.templates if task.kind is TaskKind.JOB and task.n not in run.optional):
         is_command = "function" not in task.spec and task.spec.get("workdir") != "project"
         if not is_command or not _CODE_PATTERN.search(task.spec_json):
@@ -222,7 +224,11 @@ def _find_undeclared_listings(run: KnownRun) -> Iterator[ValidationProblem]:
             spec = JobSpec.model_validate(run.render(task, run.list_items(task.n)[0]), context=UNRENDERED_CONTEXT)
             inputs = [*spec.inputs] or run.list_upstream_outputs(task.n)
             spec = spec.model_copy(update={"inputs": tuple(map(to_wildcards, inputs))})
-            if undeclared := InputResolver(spec, FileView(), reader).resolve(missing_ok=True).undeclared:
+            if (
+                undeclared := InputResolver(spec, FileView(), reader)
+                .resolve(missing_ok=True, planned=planned)
+                .undeclared
+            ):
                 yield ValidationProblem(("tasks", task.name), describe_undeclared(undeclared))
 
 

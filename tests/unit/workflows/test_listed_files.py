@@ -38,10 +38,10 @@ def project(tmp_path: Path) -> Path:
 
 def resolve(project: Path, code: str, name="run.py", *, is_private=True, upstream=(), **job: Any) -> JobInputs:
     (project / name).write_text(IMPORTS + code if name.endswith(".py") else code)
-    command = {"script": name} if name.endswith(".ipynb") else {"shell": f"./{name}"}
+    command = {"script": name} if name.endswith(".ipynb") or "params" in job else {"shell": f"./{name}"}
     spec = JobSpec(**{**command, "outputs": ["total.csv"], "directory": str(project), **job})
     view = FileView([(0, Manifest(Entry(path, "file") for path in upstream))])
-    reader = SourceReader(LocalAccess(trusts_workflows=True), None)
+    reader = SourceReader(LocalAccess(trusts_workflows=True), None, {"RAW": "meta"})
     return InputResolver(spec, view, reader).resolve(is_private=is_private)
 
 
@@ -76,6 +76,8 @@ def get_advice(project: Path, code: str, name: str = "run.py", **job: Any) -> st
     ("pl.scan_csv('data/*.csv')", "data/*.csv"),
     ("pl.sql(\"select * from 'data/*.csv'\")", "data/*.csv"),
     ("subprocess.run('cat data/*.csv | wc -l', shell=True)", "data/*.csv"),
+    ("glob.glob((sys.argv[1] if sys.argv[1:] else 'data') + '/**/*.csv')", "data/**/*.csv"),
+    ("class S:\n  def __init__(s, d): s.d = Path(d)\n  def f(s): s.d.rglob('*.csv')\nS('data')", "data/**/*.csv"),
     ("open('data/a.csv'), glob.glob('data/*.csv')", "data/*.csv"),
 ])  # fmt: skip
 def test_python_script_that_would_find_nothing_stops(project: Path, code: str, entry: str) -> None:
@@ -87,6 +89,8 @@ def test_python_script_that_would_find_nothing_stops(project: Path, code: str, e
     ("list.files('data', pattern = '[.]csv$', full.names = TRUE)", "data/"),
     ('folder <- "data"\nfor (f in dir(path = folder)) print(f)', "data/"),
     ('Sys.glob(file.path("data", "*.csv"))', "data/*.csv"),
+    ("list.files(pattern = 'csv$', path = 'data', recursive = TRUE)", "data/"),
+    ("'data' |> list.files(recursive = TRUE)", "data/"),
     ('d = "data"\nSys.glob(paste0(d, "/*.csv"))', "data/*.csv"),
 ])  # fmt: skip
 def test_r_script_that_would_find_nothing_stops(project: Path, code: str, entry: str) -> None:
@@ -105,6 +109,8 @@ def test_r_script_that_would_find_nothing_stops(project: Path, code: str, entry:
     ("os.listdir(snakemake.input[0]), table['data']", {"inputs": ["meta/"]}),
     ("os.listdir(tempfile.mkdtemp()), table['data']", {}),
     ("os.chdir(sys.argv[1]), glob.glob('data/*.csv')", {}),
+    ("Path(sys.argv[1]).parent.glob('*.yaml')", {"shell": "./run.py meta/notes.json"}),
+    ("Path(os.getenv('D', 'results')).rglob('*.csv')", {"shell": "D=data ./run.py", "inputs": ["data/**/*.csv"]}),
     ("print(os.listdir())", {"inputs": ["data/a.csv"]}),
 ])  # fmt: skip
 def test_correct_job_is_not_stopped(project: Path, code: str, job: dict[str, Any]) -> None:
@@ -128,6 +134,35 @@ def test_files_that_are_listed_in_place_count(project: Path) -> None:
     assert resolve(project, code, is_private=False, outputs=["out/"]).listed == ["/lab/reference/*", "data/*.csv"]
 
 
+def test_directory_may_come_from_the_job(project: Path) -> None:
+    code = "Path(snakemake.params.d).rglob('*.csv')"
+    assert get_advice(project, code, params={"d": "data"}) == '["data/**/*.csv"]'
+    notebook = format_notebook("import os\nd = 'example'\nos.listdir(d)")
+    assert get_advice(project, notebook, "a.ipynb", params={"d": "data"}) == '["data/"]'
+    inherited = resolve(project, "os.listdir(os.environ['RAW'])", is_private=False)
+    assert inherited.listed == ["meta/*"]
+
+
+@pytest.mark.parametrize(("command", "pattern"), [
+    ("cat data/{deep,other}/*.csv", "data/*/*.csv"),
+    ("cat data/{a,b}.csv", "data/*.csv"),
+    ('for d in deep; do cat "data/${d}"/*.csv; done', "data/*/*.csv"),
+])  # fmt: skip
+def test_computed_pattern_of_a_command_is_a_listing(project: Path, command: str, pattern: str) -> None:
+    assert resolve(project, "", shell=command, is_private=False).listed == [pattern]
+    assert resolve(project, "", shell=command, inputs=[pattern]).undeclared == []
+    with pytest.raises(TaskFailedError, match="its command lists"):
+        resolve(project, "", shell=command)
+
+
+@pytest.mark.parametrize("output", ["clean/**/*.csv", "clean/", "clean/a.csv"])
+def test_listing_of_what_an_unrelated_task_writes_stops(project: Path, output: str) -> None:
+    (project / "run.py").write_text("import glob\nglob.glob('clean/**/*.csv', recursive=True)")
+    tasks = {"a": {"shell": "true", "outputs": output}, "b": {"shell": "python run.py"}}
+    definition = WorkflowDefinition.parse(set_directory({"workflow": "w", "tasks": tasks}, project))
+    assert [problem.path for problem in find_missing_inputs(definition, {})] == [("tasks", "b")]
+
+
 @pytest.mark.parametrize(("first", "problems"), [("meta/x", 1), ("data/x.csv", 0)])
 def test_stop_comes_before_the_first_job(project: Path, first: str, problems: int) -> None:
     (project / "run.py").write_text("import glob\nglob.glob('data/*.csv')")
@@ -143,6 +178,11 @@ def test_stop_comes_before_the_first_job(project: Path, first: str, problems: in
     ("run.py", "settings = dict(os.environ)\nsettings['SEED'], table['column']", "SEED"),
     ("run.py", "os.system('tool --seed $SEED')", "SEED"),
     ("run.py", "class S(BaseSettings):\n  model_config = dict(env_prefix='a_')\n  seed: int", "A_SEED A_SEED__*"),
+    ("run.py", "'{SEED}'.format(**os.environ), [k for k in os.environ if k.startswith('APP_')]", "APP_* SEED"),
+    ("run.py", "for name in {'seed': 0}: os.getenv(name.upper())", "SEED"),
+    ("run.sh", "N=2\necho $((SEED + N * i)) DONE", "SEED"),
+    ("run.sh", "printenv SEED", "SEED"),
+    ("run.sh", "awk 'BEGIN { print ENVIRON[\"SEED\"] }'", "BEGIN ENVIRON SEED"),
     ("run.R", "Sys.getenv('SEED', 'OTHER') # Sys.getenv('NOT')", "SEED"),
     ("run.sh", 'own=1\nRATE=${RATE:-2}\nfor f in *; do echo "$f $own $1 ${SEED} $RATE"; done', "RATE SEED"),
 ])  # fmt: skip
