@@ -51,6 +51,7 @@ from warrener.messages.base import MAX_PARALLEL
 from warrener.model.ids import WORK_TAG_PREFIX, get_creation_key
 from warrener.model.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.model.task_queues import LOCAL_TARGET
+from warrener.workflows.planning.stored_plan import PLANNER_VERSION
 from warrener.workflows.sources import estimate_copied_sources, find_publish_url
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
@@ -65,7 +66,7 @@ def is_interrupted(run: RunDetailView) -> bool:
 def _get_version_tag() -> str:
     from importlib.metadata import version
 
-    return f"warrener:{version('warrener')}"
+    return f"warrener:{version('warrener')}-{PLANNER_VERSION}"
 
 
 class Follower(Enum):
@@ -191,14 +192,7 @@ class RunStarter:
         self._identity = self._client.get_identity() if self._client.has_api_token else None
         self._owner = options.get("owner") or (self._identity.user if self._identity else get_default_owner())
         self._place = _digest(self._owner, workflow.directory.resolve())
-        self._work = _digest(
-            self._place,
-            workflow.work or workflow.definition.digest,
-            workflow.params,
-            options.get("logical_time"),
-            bool(options.get("check_inputs")),
-            options.get("project") or (self._identity and self._identity.project),
-        )
+        self._work = self._identify_work(workflow.definition.compute_written_digest())
         project = state_dir.parent.resolve()
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
@@ -230,7 +224,7 @@ class RunStarter:
             check_publish_bucket(destination)
         with self._locks.exclusive():
             self._locks.release()
-            previous = self._find_latest(WORK_TAG_PREFIX + self._work)
+            previous = self._find_latest(WORK_TAG_PREFIX + self._work) or self._find_under_older_tag()
             if previous is None and not force and self._workflow.function is not None:
                 self._check_for_other_version()
             while True:
@@ -296,6 +290,21 @@ class RunStarter:
             reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
             notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
 
+    def _identify_work(self, digest: str) -> str:
+        return _digest(
+            self._place,
+            self._workflow.work or digest,
+            self._workflow.params,
+            self._options.get("logical_time"),
+            bool(self._options.get("check_inputs")),
+            self._options.get("project") or (self._identity and self._identity.project),
+        )
+
+    def _find_under_older_tag(self) -> RunDetailView | None:
+        """Return the latest run of the same work that 0.4 has stored. Its tag also covers which named files existed."""
+        older = self._identify_work(self._workflow.definition.digest)
+        return self._find_latest(WORK_TAG_PREFIX + older) if older != self._work else None
+
     def _build_key(self, suffix: str) -> str:
         return f"{self._place}-{self._work}-{suffix}"
 
@@ -351,7 +360,7 @@ class RunStarter:
 
     def _can_continue(self, run: RunDetailView) -> bool:
         """Return whether a run of the same work has a result that no command has reported yet."""
-        if run.latest_run is not None or WORK_TAG_PREFIX + self._work not in run.tags:
+        if run.latest_run is not None or not any(tag.startswith(WORK_TAG_PREFIX) for tag in run.tags):
             return False  # A linked run with an edited workflow or other parameters has taken over.
         if run.state == RunState.CANCELLING:
             self._follower.notify(f"Waiting for run {run.id} to stop.")

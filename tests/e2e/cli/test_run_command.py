@@ -131,6 +131,18 @@ def start(client: Client, server: Path, project: Project) -> Iterator[Any]:
 
 
 @pytest.mark.slow
+def test_same_command_resumes_after_a_named_file_has_gone(client: Client, project: Project, start: Any) -> None:
+    (project.directory / "begun").touch()
+    first = start()
+    first.interrupt()
+    (project.directory / "begun").unlink()
+    second = start()
+    assert second.notices[0] == f"Resuming run {first.run.id} of gated."
+    project.open_gate()
+    assert (client.get_run(second.run.id).wait().state, project.first_task_runs) == ("succeeded", 1)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_same_command_resumes_with_its_own_limit(client: Client, project: Project, start: Any, is_killed: bool) -> None:
     first = start(jobs=1)

@@ -211,6 +211,11 @@ class WorkflowDefinition:
                 _loaded.put(text, loaded)
         return loaded
 
+    def compute_written_digest(self) -> str:
+        """Return the digest that the definition would have if none of the files that it mentions existed."""
+        written = {name: value for name, value in self.definition.items() if name != "source_paths"}
+        return _compute_digest(written) if "source_paths" in self.definition else self.digest
+
     def with_digest(self, digest: str) -> WorkflowDefinition:
         """Return the definition with the digest of its row, which a migration keeps when it rewrites the text."""
         return self if digest == self.digest else replace(self, digest=digest)
