@@ -42,6 +42,7 @@ _TEXT_METHODS = re.compile(
 )
 _VALUE = re.compile(f"({PARAMETER.pattern}|{path_marks.VARIABLE.pattern})({STEP.pattern})*")
 _MAX_COMBINATIONS = 1_000
+_MAX_CALL_DEPTH = 50
 _MAX_LENGTH = 1_000_000
 
 
@@ -76,7 +77,8 @@ class PythonScanner:
         self._found = dict[ast.AST, list[Reference] | None]()
         self._values = dict[tuple[ast.AST | str, ...], list[str]]()
         self._recursive = set[ast.AST]()
-        """The functions that call themselves, directly or not. Their arguments count as unknown."""
+        """The functions that call themselves, or end a long chain of calls. Their arguments count as unknown."""
+        self._depth = 0
 
     def scan(self) -> Iterator[tuple[str, ast.AST, Reference]]:
         """Yield each reference to a possible path, with its module and its top-level statement."""
@@ -178,7 +180,10 @@ class PythonScanner:
         definition = self.targets.get(call.func, NO_TARGET).get_only_definition()
         if definition is None or definition.attributes or not isinstance(function := definition.node, FunctionNode):
             return
-        if (found := self._scan_statement(function)) is None:
+        self._depth += 1
+        found = self._scan_statement(function) if self._depth < _MAX_CALL_DEPTH else self._found.get(function)
+        self._depth -= 1
+        if found is None:
             self._recursive.add(function)
             return
         names = [parameter.arg for parameter in (*function.args.posonlyargs, *function.args.args)]

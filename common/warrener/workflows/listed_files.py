@@ -70,8 +70,8 @@ def describe_undeclared(listings: Collection[Listing]) -> str:
     subject = "its Python code" if script == "-c" else script
     quoted = ", ".join(f'"{entry}"' for entry in entries)
     return (
-        f"{subject} lists {', '.join(entries)}, where the job's private directory has no files; "
-        f"add to its inputs: [{quoted}]"
+        f"{subject} lists {', '.join(entries)}, where the job's private directory has no files. "
+        f"If it creates them, declare them as outputs; otherwise add to its inputs: [{quoted}]"
     )
 
 

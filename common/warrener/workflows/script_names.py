@@ -29,7 +29,10 @@ _R_WRITER_PATTERN = re.compile(r"\b(?:f?write[\w.]*|save\w*|ggsave|pdf|png|svg|j
 _R_LOOKUP_PATTERN = re.compile(
     r"(?<![\w.])(list\.files|list\.dirs|dir|dir_ls|Sys\.glob|Sys\.getenv|setwd)\(((?:[^()]|\([^()]*\)){0,1000})\)"
 )
+_R_SUFFIX_PATTERN = re.compile(r"[^|]*\.\]?\(?((?:\w+\|)*\w+)\)?\$")
+"""Matches a regular expression that selects files by their suffixes."""
 _R_CONTEXT_CHARS = 300
+_MAX_R_CALLS = 50
 
 
 class Source(NamedTuple):
@@ -190,7 +193,8 @@ def find_r_names(script: str, code: str) -> ScriptNames:
         return f"_{token.start()}"
 
     def evaluate(expression: str) -> list[str]:
-        if joined := re.fullmatch(r"(file\.path|paste0)\((.*)\)", expression.strip(), re.DOTALL):
+        joined = re.fullmatch(r"(file\.path|paste0)\((.*)\)", expression.strip(), re.DOTALL)
+        if joined and expression.count("(") < _MAX_R_CALLS:
             parts = [evaluate(part)[-1] for part in joined[2].split(",")]
             return [("/" if joined[1] == "file.path" else "").join(parts)]
         return values.get(expression.strip()) or [UNKNOWN]
@@ -206,7 +210,10 @@ def find_r_names(script: str, code: str) -> ScriptNames:
         paths = evaluate([*named, *(value for name, _, value in given if not name), ""][0] or ".")
         if function not in ("Sys.glob", "Sys.getenv"):
             depth = "**/*" if re.search(r"recurs\w*\s*=\s*T", arguments) else "*"
-            paths = [f"{path}/{depth}" for path in paths]
+            selectors = [evaluate(value)[-1] for name, _, value in given if name.strip() == "pattern"]
+            found_suffixes = "ignore" not in arguments and _R_SUFFIX_PATTERN.fullmatch("".join(selectors))
+            suffixes = [f".{one}" for one in found_suffixes[1].split("|")] if found_suffixes else [""]
+            paths = [f"{path}/{depth}{suffix}" for path in paths for suffix in suffixes]
         found[function if function in ("Sys.getenv", "setwd") else ""].append([*map(_expand, paths)])
     variables = _complete_variables({name for names in found["Sys.getenv"] for name in names}, texts)
     listings = _drop_relative(found[""]) if found["setwd"] else found[""]

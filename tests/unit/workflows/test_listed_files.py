@@ -86,7 +86,7 @@ def test_python_script_that_would_find_nothing_stops(project: Path, code: str, e
 
 
 @pytest.mark.parametrize(("code", "entry"), [
-    ("list.files('data', pattern = '[.]csv$', full.names = TRUE)", "data/"),
+    ("list.files('data', pattern = '[.]csv$', full.names = TRUE)", "data/*.csv"),
     ('folder <- "data"\nfor (f in dir(path = folder)) print(f)', "data/"),
     ('Sys.glob(file.path("data", "*.csv"))', "data/*.csv"),
     ("list.files(pattern = 'csv$', path = 'data', recursive = TRUE)", "data/"),
@@ -194,6 +194,18 @@ def test_variables_that_a_script_reads_are_found(project: Path, name: str, code:
 @pytest.mark.parametrize("code", ["table.sink_parquet('data/a.csv')", "import joblib\njoblib.dump(x, 'data/a.csv')"])
 def test_target_of_a_writer_is_no_input(project: Path, code: str) -> None:
     assert [entry.path for entry in resolve(project, code).entries] == ["run.py"]
+
+
+def test_deep_code_is_scanned(project: Path) -> None:
+    chain = "".join(f"def f{n}(p): return f{n + 1}(p)\n" for n in range(1_000))
+    code = chain + "def f1000(p): return open(p)\nf0('meta/notes.json')"
+    assert [entry.path for entry in resolve(project, code).entries] == ["meta/notes.json", "run.py"]
+    code = "x <- " + "file.path(" * 3_000 + "'meta/notes.json'" + ")" * 3_000
+    assert [entry.path for entry in resolve(project, code, "run.R").entries] == ["meta/notes.json", "run.R"]
+
+
+def test_r_listing_for_other_suffixes_is_not_stopped(project: Path) -> None:
+    assert resolve(project, r"list.files('data', pattern = '^t[0-9]+\\.(dat|bin)$')", "run.R").undeclared == []
 
 
 def test_cost_does_not_explode_with_reassignments(project: Path) -> None:
