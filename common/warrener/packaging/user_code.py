@@ -6,34 +6,22 @@ import ast
 import glob
 import inspect
 import os
-import secrets
 import shutil
 import subprocess
 import sys
 import sysconfig
-import time
 import traceback
-import uuid
-from collections.abc import Callable, Iterator
-from datetime import date, datetime
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from types import CodeType, FrameType, ModuleType
+from types import CodeType, FrameType
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.sdk.workflow_function.changing_values import CLOCKS, RANDOM_SOURCES, iter_bodies
 
 _INTERNAL_PREFIXES = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<string>")
 _LIBRARY_PREFIXES = tuple(f"{sysconfig.get_path(name)}{os.sep}" for name in ("stdlib", "purelib", "platlib"))
-_CLOCKS = (
-    datetime.now, datetime.utcnow, datetime.today, date.today,
-    time.time, time.time_ns, time.monotonic, time.perf_counter,
-)  # fmt: skip
-_RANDOM_SOURCES = (
-    uuid.uuid1, uuid.uuid4, os.urandom,
-    secrets.token_bytes, secrets.token_hex, secrets.token_urlsafe, secrets.choice, secrets.randbelow,
-)  # fmt: skip
-"""The module `random` is not among them, because each run seeds it."""
 _PROGRAM_STARTERS = (
     os.system, os.popen,
     subprocess.Popen, subprocess.run, subprocess.call, subprocess.check_call, subprocess.check_output,
@@ -113,21 +101,18 @@ def list_replay_warnings(function: Callable[..., Any], *, with_effects: bool = F
             clocks and sources of randomness.
     """
     warnings = set[tuple[str, int, str]]()
-    functions = [inspect.unwrap(function)]
-    for caller in functions:  # The list grows.
-        for line, name, called in _iter_calls(caller):
-            problem = _describe_changing_value(called) or (with_effects and _describe_effect(name, called))
-            if problem:
-                warnings.add((caller.__code__.co_filename, line, f"{name}() {problem}"))
-            elif inspect.isfunction(called) and is_user_file(called.__code__.co_filename) and called not in functions:
-                functions.append(called)
+    for body in iter_bodies(function, is_user_file):
+        for call, called in body.calls.items():
+            name = ast.unparse(call.func)
+            if problem := _describe_changing_value(called) or (with_effects and _describe_effect(name, called)):
+                warnings.add((body.filename, body.offset + call.lineno, f"{name}() {problem}"))
     return [f"{format_line(filename, line)}: {text}" for filename, line, text in sorted(warnings)]
 
 
 def _describe_changing_value(called: object) -> str:
-    if called in _CLOCKS:
+    if called in CLOCKS:
         return "gives another value when the workflow is replayed; use warrener.now()"
-    if called in _RANDOM_SOURCES:
+    if called in RANDOM_SOURCES:
         return "gives another value when the workflow is replayed; call it in a task"
     return ""
 
@@ -141,23 +126,3 @@ def _describe_effect(name: str, called: object) -> str:
     if called in _DIRECTORY_LISTERS or method in ("glob", "rglob", "iterdir"):
         return "fails a replay of the workflow if the directory has changed by then; call it in a task"
     return ""
-
-
-def _iter_calls(function: Callable[..., Any]) -> Iterator[tuple[int, str, object]]:
-    """Yield the line and the name of each call in a function's body, and the function if a global name leads to one."""
-    try:
-        lines, first = inspect.getsourcelines(function)
-        # The block keeps the source of an indented function valid.
-        pending = [*ast.parse("if True:\n " + " ".join(lines)).body[0].body[0].body]  # type: ignore[attr-defined]
-    except (OSError, SyntaxError, AttributeError):
-        return
-    while pending:
-        node = pending.pop()
-        pending += () if getattr(node, "decorator_list", None) else ast.iter_child_nodes(node)  # It may be a task.
-        if isinstance(node, ast.Call):
-            name = ast.unparse(node.func)
-            top, *attributes = name.split(".")
-            called = function.__globals__.get(top)
-            for attribute in attributes:
-                called = getattr(called, attribute, None) if isinstance(called, ModuleType | type) else None
-            yield first + node.lineno - 2, name, called if callable(called) else None

@@ -23,7 +23,7 @@ import termios
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from types import ModuleType
 from typing import Any, NoReturn, cast
 
@@ -136,6 +136,7 @@ class DriverProcess:
         self._call_log = CallLog(request, self._effects.find_undone_file) if request["journal"] else None
         self._effects.start_imports()
         workflow = self._import_workflow()
+        self._function = workflow.function
         seed_workflow(request["chain"], is_imported=True)
         self._caller = Caller(self._baseline, self._values.store, self._imports, self._get_key())
         apply_changes(self._call.decode_hidden_argument(STATE_ARGUMENT), is_private=request["is_private"])
@@ -274,7 +275,15 @@ class DriverProcess:
 
     def is_safe_to_replay(self) -> bool:
         assert self._effects is not None
-        return self._effects.is_safe_to_replay()
+        return self._effects.is_safe_to_replay() and not self._uses_changing_value
+
+    @cached_property
+    def _uses_changing_value(self) -> bool:
+        with unwatched():
+            from warrener.sdk.workflow_function.changing_values import iter_bodies, uses_changing_value
+
+            bodies = iter_bodies(self._function, lambda filename: filename.startswith(self._request["code"]))
+            return any(map(uses_changing_value, bodies))
 
     def fetch(self, node: Any, source: Source) -> None:
         self._exchange({"fetch": node, "sources": [source]})
