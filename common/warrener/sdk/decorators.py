@@ -22,12 +22,13 @@ import os
 import sys
 from functools import partial, update_wrapper
 from importlib import import_module
+from itertools import islice
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from warrener.sdk.futures import Future, Request, find_runner, get_runner, load_launcher
 from warrener.sdk.introspection.signatures import read_signature
-from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
+from warrener.sdk.options import COMMON_OPTIONS, MAX_TASKS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
@@ -508,7 +509,12 @@ def _list_items(items: Any) -> list[Any]:
     items = items.result() if isinstance(items, Future) else items
     if isinstance(items, (str, bytes)):
         raise TypeError(f"map takes a list of items, got {items!r:.60}")
-    return list(items)
+    if find_runner() is None:
+        return list(items)
+    listed = [*islice(items, MAX_TASKS)]
+    if len(listed) == MAX_TASKS:  # The workflow function is a task too.
+        raise ValueError(f"a run can have at most {MAX_TASKS:,} tasks, so this map has too many items; pass batches")
+    return listed
 
 
 def validate_option_names(options: Mapping[str, Any], known: type) -> None:

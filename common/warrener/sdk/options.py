@@ -154,6 +154,8 @@ class TaskOptions(TypedDict, total=False):
 
 WORKER_OPTIONS = ("worker", "isolate", "once")
 """The options that apply only to the functions of a long-running worker."""
+MAX_TASKS = 100_000
+"""The limit for the tasks of a workflow, and for the calls of a run."""
 COMMON_OPTIONS = (
     "name", "needs", "retries", "on_lost", "timeout", "priority", "task_class", "deadline", "limits", "max_parallel",
     "rate_limit", "awaits", "produces", "private_arguments",

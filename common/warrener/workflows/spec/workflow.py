@@ -32,6 +32,7 @@ from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
+from warrener.sdk.options import MAX_TASKS
 from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, find_exposure_problems
 from warrener.workflows.spec.base import (
     UNRENDERED_CONTEXT,
@@ -92,7 +93,6 @@ _GENERALIZATIONS = (
     (r"(^|/)(\.?)[^/]+", r"\1\2*"),  # */*
 )
 """Ever coarser ways to turn a path into a pattern that matches it. A `*` does not match a leading dot."""
-MAX_TASKS = 100_000
 """The maximum number of tasks in a definition."""
 MAX_READY_QUEUES = 1_000
 """The maximum number of different combinations of limits, requirements, site and app among a workflow's tasks.

@@ -19,7 +19,7 @@ from warrener.formats.field_types import sanitize_for_storage
 from warrener.formats.json_utils import Json, dump_json, parse_json_object
 from warrener.model.run_states import RunState
 from warrener.model.task_states import TaskState, TaskTransition
-from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener.sdk.options import MAX_TASKS
 from warrener_services.control_plane.db.rows.run_commands import RunCommand
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow

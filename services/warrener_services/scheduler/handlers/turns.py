@@ -21,7 +21,7 @@ from warrener.model.task_states import (
     TaskTransition,
 )
 from warrener.scheduling.wait_state import CallState
-from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener.sdk.options import MAX_TASKS
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.commands import cancel_task

@@ -20,12 +20,12 @@ from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.sdk.options import MAX_TASKS
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec import task_parser as fields
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
-from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener.workflows.yaml_reader import parse_yaml
 
 RUN = RunAttributes("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
