@@ -17,4 +17,4 @@ def run_workflow(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.
         warnings.filterwarnings("ignore", "The opentelemetry", DeprecationWarning)
         from warrener_plugins.workflow_testing.runner import WorkflowTestRunner
 
-    return WorkflowTestRunner(tmp_path_factory, pytestconfig.rootpath)
+    return WorkflowTestRunner(tmp_path_factory, pytestconfig.rootpath, pytestconfig.invocation_params.dir)

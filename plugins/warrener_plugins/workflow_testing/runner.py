@@ -58,10 +58,11 @@ class _Workflow(NamedTuple):
 class WorkflowTestRunner:
     """The value of the fixture. `RunWorkflow` describes how it is called."""
 
-    def __init__(self, tmp_path_factory: pytest.TempPathFactory, root: Path) -> None:
+    def __init__(self, tmp_path_factory: pytest.TempPathFactory, root: Path, invocation_dir: Path) -> None:
         self._state_key = create_key()
         self._tmp_path_factory = tmp_path_factory
         self._root = root
+        self._invocation_dir = invocation_dir.resolve()
 
     def __call__(
         self,
@@ -77,7 +78,7 @@ class WorkflowTestRunner:
     ) -> RunResult:
         __tracebackhide__ = True
         directory = self._tmp_path_factory.mktemp("warrener")
-        roots = (self._tmp_path_factory.getbasetemp(), self._root)
+        roots = (self._tmp_path_factory.getbasetemp(), self._root, Path.cwd())
         published = directory / "results"
         with self._load(workflow, params or {}, code) as loaded:
             found = Stubs(stubs or {}, loaded.definition, loaded.function_names)
@@ -135,8 +136,9 @@ class WorkflowTestRunner:
 
     def _load_function(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         builder = DefinitionBuilder(workflow)
-        built = builder.build(params, caller=CallerOptions(self._state_key))
-        fields = set_directory(built.definition, self._root if builder.file is None else builder.directory)
+        chosen = None if Path.cwd() == self._invocation_dir else Path.cwd()
+        built = builder.build(params, caller=CallerOptions(self._state_key, chosen))
+        fields = set_directory(built.definition, chosen or (self._root if builder.file is None else builder.directory))
         definition = WorkflowDefinition.parse(fields, locate=builder.locate)
         namespace = inspect.unwrap(workflow.function).__globals__
         names = [item.__name__ for item in namespace.values() if isinstance(item, TaskFunction)]

@@ -188,6 +188,21 @@ def test_unknown_stub_of_a_python_workflow_is_an_error(run_workflow, project):
 
 
 @pytest.mark.slow
+def test_python_workflow_works_where_the_test_has_gone(run_workflow, tmp_path, monkeypatch):
+    (tmp_path / "writes.py").write_text(
+        "from warrener import task, workflow\n"
+        "@task\n"
+        "def save(): open('model.txt', 'w').close()\n"
+        "@workflow\n"
+        "def flow(): save()"
+    )
+    (tmp_path / "scratch").mkdir()
+    monkeypatch.chdir(tmp_path / "scratch")
+    run_workflow(tmp_path / "writes.py")
+    assert [*tmp_path.rglob("model.txt")] == [tmp_path / "scratch/model.txt"]
+
+
+@pytest.mark.slow
 def test_files_of_stubs_do_not_stay_in_the_project(run_workflow, tmp_path):
     (tmp_path / "reads.py").write_text(
         "from warrener import shell, workflow\n"
