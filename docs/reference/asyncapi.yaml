@@ -1913,6 +1913,10 @@ components:
           - type: 'null'
           default: null
           title: Gpus
+        requests_gpus:
+          default: false
+          title: Requests Gpus
+          type: boolean
         queued_until_s:
           anyOf:
           - maximum: 9007199254740992

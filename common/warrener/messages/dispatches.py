@@ -151,6 +151,8 @@ class Dispatch(AttemptScopedModel):
     """The worker copies this from the grant too."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
     """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
+    requests_gpus: bool = False
+    """Whether any task of the job's workflow requests GPUs. Otherwise a personal server hides none from the job."""
     queued_until_s: float | None = Field(default=None, ge=0, le=2**53, allow_inf_nan=False)
     """When `max_queued_s` ends, as a Unix time on the worker's clock. The worker sets this when it submits the job."""
     grant: ClaimGrant | None = None

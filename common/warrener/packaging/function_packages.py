@@ -30,7 +30,7 @@ from typing import Any
 from warrener.core.errors import InvalidRequestError
 from warrener.core.system.host import get_host_name
 from warrener.formats.json_utils import Json
-from warrener.fs.module_names import FunctionNode, is_main_block
+from warrener.fs.module_names import FunctionNode, get_called_name, is_main_block, list_nodes
 from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.code_versions import CodeVersion
@@ -161,6 +161,12 @@ class FunctionPackage:
                 with suppress(ValueError):
                     found.append({node.arg: ast.literal_eval(node.value)})
         return found
+
+    def requests_gpus(self) -> bool:
+        """Return whether the packaged modules give any task or command the option `gpus`, other than in a decorator."""
+        calls = (node for tree in self._trees.values() for node in list_nodes(tree) if isinstance(node, ast.Call))
+        options = (call for call in calls if get_called_name(call) in ("options", "task"))
+        return any(keyword.arg == "gpus" for call in options for keyword in call.keywords)
 
     def build(
         self,

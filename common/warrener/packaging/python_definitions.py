@@ -300,7 +300,10 @@ class DefinitionBuilder:
         with self._locate_errors():
             header = self._build_header()
             triggers = drop_empty({"schedule": self._build_schedule(), "on": self._build_dataset_trigger()})
-            fields = FieldBuilder(self._get_driver_options(is_remote=is_remote), {}, id).build_job_fields(software)
+            options = self._get_driver_options(is_remote=is_remote)
+            if package.requests_gpus() or any(one.get("gpus") is not None for _, one in self._iter_options(package)):
+                options["gpus"] = options.get("gpus") or 0  # Each task of the run now gets only what it requests.
+            fields = FieldBuilder(options, {}, id).build_job_fields(software)
         kwargs = {
             name: {TAG: "data", VALUE: f"{{{{ params[{quote(name)}] }}}}", **parameter.describe()}
             for name, parameter in self._parameters.items()

@@ -418,6 +418,10 @@ class ContainerJobRunner(JobRunner):
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
             if self._is_batch_job and (allocated := self._env.get(b"SLURM_JOB_GPUS")):  # Options can request them too.
                 self._engine.container["gpus"] = allocated.count(b",") + 1
+            if gpus and self._engine.container["gpus"] and not self._engine.is_apptainer:
+                from warrener.core.system.gpus import to_uuids
+
+                gpus = to_uuids(gpus)  # The engine's daemon does not number them as this job does.
             mounts = prepare_mounts(self._engine.list_mounts(self._directory, self._env), container.temp_dir)
             container.exit_file = next(EXIT_FILE.replace(path, to) for path, to, _ in mounts if path == TEMP_DIRS[1])
             self._client_argv = self._engine.build_run_command(container.name, mounts, gpus)

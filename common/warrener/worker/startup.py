@@ -36,7 +36,7 @@ from warrener.runtime.messaging import get_login_pool
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
+from warrener.worker.host.attributes import detect_host_attributes, list_visible_gpus
 from warrener.worker.host.drain_signal import handle_drain_signal
 from warrener.worker.host.load_throttle import LoadThresholds, sample_host_for_process
 from warrener.worker.host.site_inventory import watch_site
@@ -203,7 +203,8 @@ def _build_resource_pool(
 ) -> JobResourceAllocator | None:
     if identity.kind is not TaskKind.JOB or identity.detached_jobs:
         return None
-    return JobResourceAllocator(get_worker_resources(attributes, is_remote=False), settings.gpus or list_gpu_devices())
+    gpus = settings.gpus or [gpu.name for gpu in list_visible_gpus()]
+    return JobResourceAllocator(get_worker_resources(attributes, is_remote=False), gpus)
 
 
 async def _get_member_name(membership: ClusterMembership) -> str | None:

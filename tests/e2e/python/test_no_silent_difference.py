@@ -323,3 +323,73 @@ def test_variable_of_the_caller_is_in_no_file_while_a_job_runs(terminal: Termina
     done = terminal.run("run", "flow.py", DB_PASSWORD=secrets.token_hex())
     assert done.returncode == 0, done.stdout + done.stderr
     assert (tmp_path / "found").read_text() == ""
+
+
+WATERMARK = """
+import time
+from warrener import sleep, task, workflow
+
+@task
+def extract():
+    return time.time()
+
+@workflow
+def flow():
+    watermark = time.time()
+    extracted = extract()
+    sleep(0.1)
+    return watermark <= extracted
+
+if __name__ == "__main__":
+    print(flow.run())
+"""
+ENDLESS_MAP = """
+from warrener import task, workflow
+
+@task
+def send(n):
+    open("sent", "w").close()
+
+@workflow
+def flow():
+    send.map(range(10**12))
+"""
+DEVICES = """
+import os
+from warrener import task, workflow
+
+@task
+def show():
+    return os.environ.get("CUDA_VISIBLE_DEVICES")
+
+@workflow
+def flow():
+    return show(), show{}()
+
+if __name__ == "__main__":
+    print(flow.run())
+"""
+
+
+def test_clock_is_not_read_again_after_a_wait(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(WATERMARK)
+    assert run_python(terminal, "flow.py").stdout == "True\n"
+
+
+def test_map_above_the_limit_makes_no_call(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(ENDLESS_MAP)
+    done = terminal.run("run", "flow.py")
+    assert "at most 100,000 tasks" in done.stdout + done.stderr
+    assert not (tmp_path / "sent").exists()
+
+
+@pytest.mark.slow
+def test_tasks_see_the_gpus_of_their_command_unless_one_requests_some(terminal: Terminal, tmp_path: Path) -> None:
+    variables = {"WARRENER_STATE": str(tmp_path / "state"), "WARRENER_GPUS": "0", "CUDA_VISIBLE_DEVICES": "0"}
+    own = Terminal(tmp_path, {**terminal.environment, **variables})
+    try:
+        for options, seen in [("", ("0", "0")), (".options(gpus=1)", ("", "0"))]:
+            (tmp_path / "flow.py").write_text(DEVICES.format(options))
+            assert run_python(own, "flow.py").stdout == f"{seen}\n"
+    finally:
+        own.run("down")

@@ -6,18 +6,18 @@ import os
 import platform
 import re
 import shutil
-import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from importlib.metadata import version
 from pathlib import Path
 
+from warrener.core.system.gpus import Gpu, list_gpus
 from warrener.core.system.host import count_cpus
 from warrener.core.system.memory import get_memory_limit_bytes
 from warrener.messages.heartbeats import HostAttributes
 from warrener.worker.host.site_inventory import get_disk_usage_mib
 
-_NVIDIA_PROC_DIR = Path("/proc/driver/nvidia/gpus")
 _MAX_SOFTWARE_ENTRIES = 500
 _MIB = 1024 * 1024
 
@@ -33,18 +33,18 @@ def detect_host_attributes(
         targets: The targets that the worker serves.
         directory: The directory whose file system size is reported.
     """
-    devices = list_gpu_devices()
+    gpus = list_visible_gpus()
+    smallest = min(gpus, key=lambda gpu: gpu.memory_mib, default=None)
     size_mib = 0
-    model, gpu_memory_mib = _find_smallest_gpu() if devices else ("", 0)
     with suppress(OSError):
         size_mib, _ = get_disk_usage_mib(directory)
     pairs = (label.partition("=") for label in labels)
     return HostAttributes(
         cores=count_cpus(),
         memory_mib=get_memory_limit_bytes() // _MIB,
-        gpus=len(devices),
-        gpu_model=model,
-        gpu_memory_mib=gpu_memory_mib,
+        gpus=len(gpus),
+        gpu_model=smallest.model if smallest else "",
+        gpu_memory_mib=smallest.memory_mib if smallest else 0,
         disk_mib=size_mib,
         warrener=version("warrener"),
         platform=f"{platform.system()} {platform.machine()}",
@@ -66,31 +66,15 @@ def _find_software(name: str) -> Iterator[str]:
                     yield from (name, f"{name}/{file.name.removesuffix('.lua')}"[:100])
 
 
-def list_gpu_devices() -> list[str]:
-    """Return the GPUs that this process may use, in the notation of `CUDA_VISIBLE_DEVICES`."""
+@cache
+def list_visible_gpus() -> list[Gpu]:
+    """Return the GPUs that this process may use, with the names that `CUDA_VISIBLE_DEVICES` gives them."""
+    gpus = list_gpus()
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")
-    if visible is None or not _count_gpus():
-        return [*map(str, range(_count_gpus()))]
-    return [name for name in dict.fromkeys(visible.split(",")) if re.fullmatch(r"[0-9]+|(GPU|MIG)-\S+", name)]
-
-
-def _find_smallest_gpu() -> tuple[str, int]:
-    """Return the model and the memory in MiB of the smallest GPU, or empty values if `nvidia-smi` fails."""
-    command = ["nvidia-smi", "--query-gpu=name,memory.total", "--format=csv,noheader,nounits"]
-    try:
-        result = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=10, check=False)  # noqa: S603
-    except (OSError, subprocess.TimeoutExpired):
-        return "", 0
-    found = [(model, int(mib)) for model, mib in re.findall(r"^(.{1,100}), ([0-9]{1,9})$", result.stdout, re.MULTILINE)]
-    return min(found, key=lambda gpu: gpu[1], default=("", 0))
-
-
-def _count_gpus() -> int:
-    """Count the NVIDIA GPUs that the driver lists, or else the device files that a container was given."""
-    try:
-        return len(list(_NVIDIA_PROC_DIR.iterdir()))
-    except OSError:
-        try:
-            return sum(re.fullmatch(r"nvidia\d+", device.name) is not None for device in Path("/dev").iterdir())
-        except OSError:
-            return 0
+    if visible is None:
+        return gpus
+    found = list[Gpu]()
+    for name in filter(None, dict.fromkeys(visible.split(","))):  # CUDA accepts the start of a UUID too.
+        matches = [gpu for gpu in gpus if gpu.name == name or (name[3:4] == "-" and gpu.uuid.startswith(name))]
+        found += (gpu._replace(name=name) for gpu in matches[:1])
+    return found

@@ -255,6 +255,12 @@ class WorkflowDefinition:
         """Whether any task has items."""
         return any(task.for_each is not None for task in self._tasks)
 
+    @cached_property
+    def requests_gpus(self) -> bool:
+        """Whether any task says how many GPUs it needs, even if that is none."""
+        resources = (task.plan.spec.get("resources") for task in self._tasks) if "gpus" in self.text else ()
+        return any(isinstance(one, str) or "gpus" in (one or ()) for one in resources)
+
     @property
     def directory(self) -> str | None:
         """The absolute path of the workflow's directory, if it has one."""

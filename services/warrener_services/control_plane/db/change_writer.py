@@ -261,7 +261,7 @@ _RUN_EDITS = (
             ("continues", "first_run", "first_accepted_at", "latest_run"),
             ("rerun_mode", "selected_tasks", "skip_output"),
             ("env_id", "waits_for_env"),
-            ("repeats_work", "used_variables", "lacks_script_files", "has_narrow_inputs"),
+            ("repeats_work", "used_variables", "lacks_script_files", "has_narrow_inputs", "requests_gpus"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,
             _CONCURRENCY_COLUMNS,

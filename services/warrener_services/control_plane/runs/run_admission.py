@@ -175,6 +175,7 @@ def build_run_row(
         expires_at=request.expires,
         force=request.force or request.check_inputs or None,
         check_inputs=request.check_inputs or None,
+        requests_gpus=definition.requests_gpus or None,
         is_application=LAUNCH_FIELD in definition.definition or None,
     )
 

@@ -226,7 +226,10 @@ class JobStarter:
                 await asyncio.wait_for(self._files.host.remove(assignment.ref), STOPPED_COLLECTION_TIMEOUT_S)
 
     async def _adapt_dispatch(self, assignment: AssignedAttempt) -> None:
-        """Make a job use this worker's copy of its environment, and confine its container if there is a sandbox."""
+        """Adapt a job's GPUs and its environment to this worker, and confine its container if there is a sandbox."""
+        dispatch = assignment.dispatch
+        if dispatch.gpus == [] and not (self._has_host_limits or dispatch.requests_gpus):
+            assignment.dispatch = dispatch.model_copy(update={"gpus": None})  # It sees those of its run's command.
         if self._environments is not None:
             await self._environments.use_own_copy(assignment)
         if self._files.sandbox is not None and assignment.parse_spec(JobSpec).is_in_container:

@@ -312,6 +312,8 @@ def _iter_job_fields(tick: Tick, row: TaskRow, policy: TaskPolicy) -> Iterator[t
         yield "uncounted_attempts", row.uncounted_attempts
     if policy.auto_memory:
         yield "has_auto_memory", True
+    if tick.runs.read(row.run).requests_gpus:
+        yield "requests_gpus", True
     is_full = describe_full_storage(tick.state.scheduling.projects.get(row.project))
     if is_full and (
         error := describe_full_storage(tick.tx.projects.get(row.project))

@@ -1,3 +1,7 @@
 -- More of what a job's code names counts as its inputs now. That alone must not make a rerun repeat an earlier run's jobs.
 ALTER TABLE runs ADD COLUMN has_narrow_inputs BOOLEAN;
 UPDATE runs SET has_narrow_inputs = TRUE;
+
+-- The jobs of an earlier run keep seeing only the GPUs that they request.
+ALTER TABLE runs ADD COLUMN requests_gpus BOOLEAN;
+UPDATE runs SET requests_gpus = TRUE;
