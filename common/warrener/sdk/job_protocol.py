@@ -24,6 +24,9 @@ COMMAND_LINE_FILE = ".command-line"
 """The file of a code package with the pickled `sys.argv` of the program that has started the run, if one has."""
 EXECUTOR_SUFFIX = "_executor"
 """Ends the name of a pickled function that an `Executor` calls. See `is_executor_call`."""
+REQUESTS_PIPE = "to-driver"
+REPLIES_PIPE = "from-driver"
+"""The names of the pipes in the `results` directory of a workflow function's job."""
 BOOTSTRAP = """\
 import os, sys
 sys.path[:] = filter(None, sys.path)

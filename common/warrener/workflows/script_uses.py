@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.shell_and_paths import R_SUFFIXES
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX, SHELL_FUNCTION, to_python_source
@@ -26,7 +26,9 @@ from warrener.fs.python_imports import iter_imports, list_with_parents, parse_an
 from warrener.fs.python_projects import is_local_path
 from warrener.fs.safe_io import open_regular_file
 from warrener.sdk.watching.path_marks import UNKNOWN
-from warrener.workflows.script_names import ScriptNames, Source, find_python_names, find_r_names
+
+if TYPE_CHECKING:
+    from warrener.workflows.script_names import ScriptNames, Source
 
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
 _IPYTHON_PATTERN = re.compile(rf"{SHELL_FUNCTION}|get_ipython|(?<![\w.])(exit|quit)\b".encode())
@@ -66,7 +68,7 @@ class Listing(NamedTuple):
 
     def move_to(self, directory: str) -> Listing:
         """Return the same listing in a directory."""
-        return self._replace(pattern=posixpath.normpath(f"{directory}/{self.pattern}"))
+        return Listing(self.script, posixpath.normpath(f"{directory}/{self.pattern}"), self.instead)
 
 
 class ScriptUses(NamedTuple):
@@ -121,6 +123,8 @@ class ScriptScanner:
 
     def scan(self, request: ScriptRequest) -> ScriptUses:
         """Return what a script uses. Raise `OSError` if one of its files cannot be read."""
+        from warrener.workflows.script_names import Source, find_python_names, find_r_names
+
         script = request.path
         source = self._read(script) if request.code is None else request.code.encode(errors="replace")
         if script.endswith(R_SUFFIXES):

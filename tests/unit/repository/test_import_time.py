@@ -48,7 +48,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 77_000),
         ("scheduler", 89_000),
         ("gossip", 38_000),
-        ("job_submission", 61_000),
+        ("job_submission", 57_000),
         ("env_setup", 32_000),
         ("data_staging", 43_000),
     ],

@@ -48,7 +48,14 @@ from warrener.sdk.encoding import (
     SerializationError,
 )
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
-from warrener.sdk.job_protocol import CATALOG_FILE, PICKLED_MODULE, JobRequest, get_python_tag
+from warrener.sdk.job_protocol import (
+    CATALOG_FILE,
+    PICKLED_MODULE,
+    REPLIES_PIPE,
+    REQUESTS_PIPE,
+    JobRequest,
+    get_python_tag,
+)
 from warrener.sdk.task_process.job import FunctionCall, find_decorated
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.file_access import FileWatcher
@@ -60,9 +67,6 @@ from warrener.sdk.workflow_function.fingerprints import Fingerprints
 from warrener.sdk.workflow_function.function_effects import FunctionEffects
 from warrener.sdk.workflow_function.omitted_calls import CallLog
 
-REQUESTS_PIPE = "to-driver"
-REPLIES_PIPE = "from-driver"
-"""The names of the pipes in the `results` directory of the job."""
 _MAX_WRITE_BYTES = 4096
 """macOS announces data in a named pipe only when a write has finished, so each write must fit into the pipe."""
 _MAX_MESSAGE_LENGTH = 4_000

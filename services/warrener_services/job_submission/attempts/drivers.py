@@ -35,8 +35,8 @@ from warrener.messages.turns import HistoryPage
 from warrener.model.ids import AttemptRef, RunId, TaskRef
 from warrener.scheduling.drivers import ReplayReason
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, iter_references
+from warrener.sdk.job_protocol import REPLIES_PIPE, REQUESTS_PIPE
 from warrener.sdk.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
-from warrener.sdk.workflow_function.driver_process import REPLIES_PIPE, REQUESTS_PIPE
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobOutputReader
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import place_values, select_values, store_values
