@@ -146,7 +146,7 @@ class PythonScanner:
             else:
                 found = [*self._scan([statement], statement)]
             if statement in self._recursive:
-                found = [one._replace(pattern=PARAMETER.sub(UNKNOWN, one.pattern)) for one in found]
+                found = [Reference(*one[:2], PARAMETER.sub(UNKNOWN, one.pattern), one.use) for one in found]
             self._found[statement] = found
         return self._found[statement]
 

@@ -23,13 +23,14 @@ from warrener.sdk.watching.path_marks import PACKAGE, TOKEN, UNKNOWN, list_sql_p
 
 _READING_USES = (Use.SEEN_READ, Use.READ, Use.UPDATE, Use.CHECK)
 _EXPANSION_PATTERN = re.compile(r"\$\{?([A-Za-z_]\w*)")
+_GLOB_PATTERN = re.compile(r"[\w./~\0*-]+")
 _R_STRING = r""""(?:[^"\\]|\\.)*(?:"|\\?\Z)|'(?:[^'\\]|\\.)*(?:'|\\?\Z)"""
 _R_TOKEN_PATTERN = re.compile(rf"#[^\n]*|file\.path\((?:\s*(?:{_R_STRING})\s*,?)+\)|{_R_STRING}", re.DOTALL)
 _R_WRITER_PATTERN = re.compile(r"\b(?:f?write[\w.]*|save\w*|ggsave|pdf|png|svg|jpeg|sink)\((?:[^()]|\([^()]*\))*$")
 _R_LOOKUP_PATTERN = re.compile(
     r"(?<![\w.])(list\.files|list\.dirs|dir|dir_ls|Sys\.glob|Sys\.getenv|setwd)\(((?:[^()]|\([^()]*\)){0,1000})\)"
 )
-_R_SUFFIX_PATTERN = re.compile(r"[^|]*\.\]?\(?((?:\w+\|)*\w+)\)?\$")
+_R_SUFFIX_PATTERN = re.compile(r"[^|]{0,100}\.\]?\(?(\w[\w|]{0,100})\)?\$")
 """Matches a regular expression that selects files by their suffixes."""
 _R_CONTEXT_CHARS = 300
 _MAX_R_CALLS = 50
@@ -86,7 +87,7 @@ def find_python_names(script: Source, *imported: Source) -> ScriptNames:
         by_use[use].update(map(posixpath.normpath, words))
         texts[str(modules[module].path)].update(piece for word in words for piece in _split_known(word))
         if place in executed and use in (Use.READ, Use.COMMAND):  # A library or a shell expands such a word.
-            found[Lookup.LISTING] += ([word] for word in words if re.fullmatch(r"[\w./~\0*-]*\*[\w./\0*-]+", word))
+            found[Lookup.LISTING] += ([word] for word in words if "*" in word[:-1] and _GLOB_PATTERN.fullmatch(word))
     written = by_use[Use.WRITE].difference(*(by_use[use] for use in _READING_USES))
     all_texts = {text for one in texts.values() for text in one}
     variables = {name for names in found[Lookup.VARIABLE] for name in names}
@@ -172,7 +173,7 @@ def _iter_spelled_variables(trees: Iterable[ast.Module]) -> Iterator[str]:
 
 def _complete_variables(names: set[str], texts: Iterable[str]) -> set[str]:
     """Replace a name that is wholly computed by all texts that look like names of variables, or like their start."""
-    known = {name for name in names if re.fullmatch(r"[\w\0]*[^\W_][\w\0]*", name)}
+    known = {name for name in names if name.strip(f"_{UNKNOWN}") and re.fullmatch(r"[\w\0]+", name)}
     found = (text for text in texts if known != names and re.fullmatch(r"[A-Z][A-Z0-9_]*", text))
     return known | {name + UNKNOWN if name.endswith("_") else name for name in found}
 
@@ -200,7 +201,7 @@ def find_r_names(script: str, code: str) -> ScriptNames:
         return values.get(expression.strip()) or [UNKNOWN]
 
     plain = _R_TOKEN_PATTERN.sub(replace, code)
-    plain = re.sub(r"\b([\w.]+)\s*(?:\|>|%>%)\s*([\w.]+)\(", r"\2(\1,", plain)
+    plain = re.sub(r"(?<![\w.])([\w.]+)\s*(?:\|>|%>%)\s*([\w.]+)\(", r"\2(\1,", plain)
     for name, expression in re.findall(r"(?m)^[ \t]*([\w.]+)[ \t]*(?:<-|=)(.*)", plain):
         values[name] = [*dict.fromkeys((*values[name], *evaluate(expression)))]
     found = defaultdict[str, list[list[str]]](list)
@@ -209,7 +210,7 @@ def find_r_names(script: str, code: str) -> ScriptNames:
         named = [value for name, _, value in given if name.strip() in ("path", "paths", "x")]
         paths = evaluate([*named, *(value for name, _, value in given if not name), ""][0] or ".")
         if function not in ("Sys.glob", "Sys.getenv"):
-            depth = "**/*" if re.search(r"recurs\w*\s*=\s*T", arguments) else "*"
+            depth = "**/*" if re.search(r"recurs(?:iv)?e\s*=\s*T", arguments) else "*"
             selectors = [evaluate(value)[-1] for name, _, value in given if name.strip() == "pattern"]
             found_suffixes = "ignore" not in arguments and _R_SUFFIX_PATTERN.fullmatch("".join(selectors))
             suffixes = [f".{one}" for one in found_suffixes[1].split("|")] if found_suffixes else [""]

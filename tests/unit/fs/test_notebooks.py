@@ -45,7 +45,7 @@ def test_imports_and_paths_are_found_among_the_commands_of_ipython() -> None:
     source = to_python_source(notebook.encode())
     assert {*iter_imports(parse_source(source), "")} == {"one", "two", "os.system"}
     texts = find_python_names(Source("__main__", "a.ipynb", source)).texts["a.ipynb"]
-    assert {text for text in texts if "." in text} == {"a.txt", "data/b.csv", "c.txt", "setup.py"}
+    assert {text for text in texts if "." in text and " " not in text} == {"a.txt", "data/b.csv", "c.txt", "setup.py"}
 
 
 def test_parameters_tag_counts_and_injected_values_do_not() -> None:

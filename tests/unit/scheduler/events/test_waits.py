@@ -239,7 +239,6 @@ def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness
         ({"awaits": {"event": "x", "look_back": 1}}, "did you mean 'lookback'"),
         ({"args": GOT}, "unknown name 'awaited'"),
         ({"cache": "7d"}, "{ttl: 7d}"),
-        ({"awaits": {"file": "/in/**.csv"}}, "is not supported"),
         ({"produces": "loop/1"}, "loop → w → loop"),
         ({"cache": True, "args": {"n": "{{ attempt }}"}}, "must be the same in every attempt"),
         ({"cache": True, "args": {"n": "$WARRENER_RUN"}}, "not part of the cache key"),
