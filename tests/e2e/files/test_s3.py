@@ -112,6 +112,15 @@ def test_object_brings_its_companions(terminal, bucket):
     assert (terminal.directory / "results/seen").read_text() == "g.fa\ng.fa.fai\n"
 
 
+def test_double_star_matches_objects_at_any_depth(terminal, bucket):
+    for key in ("in/a.csv", "in/x/b.csv", "in/x/y/c.csv", "in/x/d.txt", "in/.old/e.csv"):
+        bucket.write(key, Path(key).stem.encode())
+    task = f"{{inputs: '{bucket.url}/in/**/*.csv', outputs: deep, shell: 'cat {{{{ inputs }}}} > deep'}}"
+    (terminal.directory / "deep.yaml").write_text(f"{{workflow: deep, publish: [deep], tasks: {{t: {task}}}}}")
+    run(terminal, "deep.yaml")
+    assert (terminal.directory / "results/deep").read_text() == "abc"
+
+
 def test_sensor_and_stage_tasks(terminal, bucket):
     for name in ("a %41?#.txt", "b.txt", "c.csv"):
         bucket.write(f"in/{name}", b"x")
