@@ -132,6 +132,12 @@ def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
     print_stderr(f"warning: {message}")
 
 
+def _show_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
+    """Say nothing about a socket's file that cannot be closed, because Ctrl-C has interrupted its constructor."""
+    if not (unraisable.exc_type is AttributeError and "finalizing file" in (unraisable.err_msg or "")):
+        sys.__unraisablehook__(unraisable)
+
+
 def main(early_start: AbstractContextManager[object] | None = None) -> None:
     """Run a command. Expected errors are printed to stderr without a traceback, and set the exit code.
 
@@ -144,6 +150,7 @@ def main(early_start: AbstractContextManager[object] | None = None) -> None:
             # valid text.
             stream.reconfigure(line_buffering=True, errors="backslashreplace")
     warnings.showwarning = _show_warning
+    sys.unraisablehook = _show_unraisable
     try:
         app(obj=early_start)
     except ChoiceRequiredError as error:
