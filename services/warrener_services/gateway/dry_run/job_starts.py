@@ -68,7 +68,8 @@ class JobStartChecker:
         planned = self._upstream.list_planned(task, paths)
         if task.n not in self._may_files_appear:
             self._may_files_appear[task.n] = self._upstream.may_files_appear(task)
-        if may_appear := self._may_files_appear[task.n]:
+        if may_appear := self._may_files_appear[task.n] or ANY_FILE in planned:
+            planned = [path for path in planned if path != ANY_FILE]
             planned += (path for path in map(normalize_path, inputs) if is_inner_path(path))
         is_known = True
         if known.get("code") and any(path.startswith("/") for path in inputs):

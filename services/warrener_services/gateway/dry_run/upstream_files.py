@@ -113,7 +113,7 @@ class UpstreamFiles:
         """Return what the upstream tasks that are not cached may write among some paths of a job."""
         upstream = self._get_upstream(task)
         writers = self._writers.find(paths, {*upstream.whole, *(n for n, _ in upstream.followed)})
-        return sorted({pattern for writer in writers for pattern in writer.writes} - {ANY_FILE})
+        return sorted({pattern for writer in writers for pattern in writer.writes})
 
     def may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""

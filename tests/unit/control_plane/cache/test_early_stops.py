@@ -113,3 +113,22 @@ def test_ordinary_runs_need_no_dry_run(harness: CacheHarness, fields: dict[str, 
     assert not is_predicted(harness, tasks)
     harness.run(tasks)
     assert not is_predicted(harness, tasks)
+
+
+@pytest.mark.parametrize("reader", [{}, PROJECT])
+@pytest.mark.parametrize(
+    "writer",
+    [
+        {"stage": [{"from": "file:{{ tasks.find.output.path }}", "to": "made/a"}]},
+        {"shell": "work", "outputs": "made/{{ tasks.find.output.name }}"},
+        {"shell": "work {{ tasks.find.output.name }}", "outputs": "made/a"},
+        {"shell": "work", "outputs": "made/a", "when": "tasks.find.output.ok"},
+        {"shell": "work", "outputs": "made/{{ item }}", "for_each": "tasks.find.output.names"},
+        {"shell": "work", "outputs": "made/{{ item }}", "for_each": {"lines": "list"}, "needs": ["find"]},
+    ],
+)
+def test_input_from_a_task_that_is_not_known_yet_stops_nothing(
+    harness: CacheHarness, writer: dict[str, Any], reader: dict[str, Any]
+) -> None:
+    last = {"needs": ["writer"], "inputs": "made/a", "outputs": "last", "shell": "work", **reader}
+    assert not list_stops(harness, {"find": {"shell": "work", "outputs": "list"}, "writer": writer, "last": last})
