@@ -42,8 +42,15 @@ _TEXT_METHODS = re.compile(
 )
 _VALUE = re.compile(f"({PARAMETER.pattern}|{path_marks.VARIABLE.pattern})({STEP.pattern})*")
 _MAX_COMBINATIONS = 1_000
-_MAX_CALL_DEPTH = 50
 _MAX_LENGTH = 1_000_000
+_MAX_RECURSION = 30
+
+
+class _TooDeepError(Exception):
+    """A chain of variables is too long to follow by recursion. `origins` are those of the one that was reached."""
+
+    def __init__(self, origins: tuple[ast.AST | str, ...]) -> None:
+        self.origins = origins
 
 
 class Variables(Enum):
@@ -77,14 +84,14 @@ class PythonScanner:
         self._found = dict[ast.AST, list[Reference] | None]()
         self._values = dict[tuple[ast.AST | str, ...], list[str]]()
         self._recursive = set[ast.AST]()
-        """The functions that call themselves, or end a long chain of calls. Their arguments count as unknown."""
+        """The functions that call themselves. Their arguments count as unknown."""
         self._depth = 0
 
     def scan(self) -> Iterator[tuple[str, ast.AST, Reference]]:
         """Yield each reference to a possible path, with its module and its top-level statement."""
         for module in self._names.modules.values():
             for statement in module.tree.body:
-                yield from ((module.name, statement, one) for one in self._scan_statement(statement) or ())
+                yield from ((module.name, statement, one) for one in self._scan_statement(statement))
 
     def list_lookups(self, code: ast.AST) -> Iterator[tuple[Lookup, ast.AST, list[str]]]:
         """Yield what some code certainly looks up, each with its place and its possible patterns."""
@@ -134,21 +141,37 @@ class PythonScanner:
         decorators = (ast.unparse(one).partition("(")[0] for one in getattr(function, "decorator_list", ()))
         return function in self._found and all(re.search(plain, decorator) for decorator in decorators)
 
-    def _scan_statement(self, statement: ast.AST) -> list[Reference] | None:
-        """Return the references in a top-level statement, or None while it is being scanned."""
-        if statement not in self._found:
-            self._found[statement] = None
-            leaves = list[ast.AST]()
-            value = self._get_constant(statement)
-            patterns = self._evaluate(value, leaves) if value else []
-            if any(PACKAGE in pattern for pattern in patterns):  # The code that names the variable has the pattern.
-                found = [Reference(statement, statement, patterns[0], Use.NONE), *self._scan(leaves, statement)]
-            else:
-                found = [*self._scan([statement], statement)]
-            if statement in self._recursive:
-                found = [Reference(*one[:2], PARAMETER.sub(UNKNOWN, one.pattern), one.use) for one in found]
-            self._found[statement] = found
-        return self._found[statement]
+    def _scan_statement(self, statement: ast.AST) -> list[Reference]:
+        """Return the references in a top-level statement. The functions that it calls are scanned first."""
+        pending = [(statement, False)]
+        while pending:  # A chain of calls may be too long for recursion.
+            node, has_callees = pending.pop()
+            if has_callees:
+                self._found[node] = self._list_references(node)
+            elif node not in self._found:
+                self._found[node] = None
+                callees = (self._find_callee(one) for one in list_nodes(node) if isinstance(one, ast.Call))
+                pending += [(node, True), *((callee, False) for callee in callees if callee)]
+        return self._found[statement] or []
+
+    def _list_references(self, statement: ast.AST) -> list[Reference]:
+        leaves = list[ast.AST]()
+        value = self._get_constant(statement)
+        patterns = self._evaluate(value, leaves) if value else []
+        if any(PACKAGE in pattern for pattern in patterns):  # The code that names the variable has the pattern.
+            found = [Reference(statement, statement, patterns[0], Use.NONE), *self._scan(leaves, statement)]
+        else:
+            found = [*self._scan([statement], statement)]
+        if statement in self._recursive:
+            return [Reference(*one[:2], PARAMETER.sub(UNKNOWN, one.pattern), one.use) for one in found]
+        return found
+
+    def _find_callee(self, call: ast.Call) -> FunctionNode | None:
+        """Return the local function that a call certainly runs."""
+        definition = self.targets.get(call.func, NO_TARGET).get_only_definition()
+        if definition is None or definition.attributes or not isinstance(definition.node, FunctionNode):
+            return None
+        return definition.node
 
     def _scan(self, nodes: Iterable[ast.AST], owner: ast.AST) -> Iterator[Reference]:
         pending: list[tuple[ast.AST, Use]] = [(node, Use.MENTION) for node in nodes]
@@ -177,13 +200,9 @@ class PythonScanner:
 
     def _substitute(self, call: ast.Call) -> Iterator[tuple[str, Use]]:
         """Yield the patterns of a local function that have its parameters, with the arguments of a call."""
-        definition = self.targets.get(call.func, NO_TARGET).get_only_definition()
-        if definition is None or definition.attributes or not isinstance(function := definition.node, FunctionNode):
+        if (function := self._find_callee(call)) is None:
             return
-        self._depth += 1
-        found = self._scan_statement(function) if self._depth < _MAX_CALL_DEPTH else self._found.get(function)
-        self._depth -= 1
-        if found is None:
+        if (found := self._found.get(function)) is None:  # It is still being scanned.
             self._recursive.add(function)
             return
         names = [parameter.arg for parameter in (*function.args.posonlyargs, *function.args.args)]
@@ -287,15 +306,33 @@ class PythonScanner:
         if self._variables is not Variables.POSSIBLE:
             return [UNKNOWN]
         key = tuple(origins)
-        if key not in self._values:
-            found = self._values[key] = []
+        if key not in self._values and self._depth:
+            self._resolve(key)
+        pending = [] if key in self._values else [key]
+        while pending:
+            try:
+                self._resolve(pending[-1])
+                pending.pop()
+            except _TooDeepError as error:  # Start again from the far end of the chain.
+                self._values[pending[-1]] = []
+                pending.append(error.origins)
+        return [*dict.fromkeys(self._values[key])] or [UNKNOWN]
+
+    def _resolve(self, origins: tuple[ast.AST | str, ...]) -> None:
+        if self._depth == _MAX_RECURSION:
+            raise _TooDeepError(origins)
+        found = self._values[origins] = []
+        self._depth += 1
+        try:
             for origin in origins:
                 patterns = [UNKNOWN]
                 with suppress(RecursionError):
                     patterns = [origin] if isinstance(origin, str) else self.list_values(origin)
                 found += [pattern if pattern.strip(f"{UNKNOWN}/") else UNKNOWN for pattern in patterns]
-            self._values[key] = [*dict.fromkeys(found)]
-        return [*dict.fromkeys(self._values[key])] or [UNKNOWN]
+        finally:
+            self._depth -= 1
+            del self._values[origins]
+        self._values[origins] = [*dict.fromkeys(found)]
 
     def _mark(self, node: ast.AST, leaves: list[ast.AST]) -> str:  # noqa: PLR0911 - as above
         """Return the mark for a global variable, or for a member of such a variable or of a parameter."""
