@@ -79,6 +79,7 @@ from warrener.workflows.listed_files import (
     JobPaths,
     describe_undeclared,
     find_undeclared,
+    iter_planned_matches,
     list_shell_listings,
     select_listed_in_place,
 )
@@ -443,7 +444,8 @@ class InputResolver:
             missing_ok: Whether to ignore that inputs do not exist, because upstream tasks may not have run.
             left: The real paths of the files that a cached function has written when it last ran.
             tried: The paths that a cached function has tried to open. Those that exist now are inputs.
-            planned: The paths and the patterns that the other tasks of the workflow are going to write.
+            planned: The paths and the patterns that the other tasks of the workflow are going to write. For a job in
+                the project, these are only those of the tasks that may run at any time relative to it.
 
         Raises:
             TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
@@ -474,7 +476,7 @@ class InputResolver:
         self._listings.update(list_shell_listings(words))
         undeclared, listed = self._check_listings(declared, planned) if self._listings else ([], [])
         if undeclared and not missing_ok:
-            raise TaskFailedError(FailureCause.REJECTED, describe_undeclared(undeclared))
+            raise TaskFailedError(FailureCause.REJECTED, describe_undeclared(undeclared, is_private=is_private))
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
@@ -519,17 +521,18 @@ class InputResolver:
         given -= {*self._code, *spec.files, *(one for one in words if one.startswith(_VIRTUAL_DIRECTORIES))}
         given.update(get_input_path(name) for name in spec.inputs if name not in self._found)
         job = JobPaths(given, spec.outputs)
-        list_missing = partial(self._iter_missing, planned or spec.workflow_outputs)
-        undeclared = find_undeclared(self._listings, job, list_missing) if self._is_private else []
+        if self._is_private:
+            list_missing = partial(self._iter_missing, planned or spec.workflow_outputs)
+        else:
+            list_missing = partial(iter_planned_matches, planned)
+        undeclared = find_undeclared(self._listings, job, list_missing)
         return undeclared, select_listed_in_place(self._listings, job, is_private=self._is_private)
 
     def _iter_missing(self, planned: Collection[str], pattern: str) -> Iterator[str]:
         """Yield the sources and the outputs of other tasks that a pattern matches, and that the job does not get."""
         sources = filterfalse(self._is_left_over, self._match_sources(pattern))
         outputs = [entry.path for entry in self._upstream.select(pattern)]
-        outputs += (
-            path for path in planned if "/" in pattern and (is_selected(path, pattern) or is_selected(pattern, path))
-        )
+        outputs += iter_planned_matches(planned, pattern) if "/" in pattern else ()
         present = {parent for path in self._found for parent in iter_parents(path)}
         return (path for path in (*sources, *outputs) if path not in self._found and path not in present)
 

@@ -1,7 +1,7 @@
 """Decides what follows from the directories and the patterns that a job's scripts list.
 
 A private directory does not get their files on a guess. If the job would find none of them there, although the project
-has some, it stops. Files that a job lists in place count for its cache key.
+has some, it stops. Files that a job lists in place count for its cache key, and no concurrent task may write there.
 
 This module also runs on the hosts of jobs, where it can import only the standard library.
 """
@@ -54,7 +54,7 @@ def list_shell_listings(words: Iterable[CommandWord]) -> Iterator[Listing]:
 def find_undeclared(
     listings: Iterable[Listing], job: JobPaths, list_missing: Callable[[str], Iterable[str]]
 ) -> list[Listing]:
-    """Return the listings that would find nothing in a private directory. `list_missing` gives the other matches."""
+    """Return the listings that would miss files. `list_missing` gives the matches that the job may not get."""
     return [
         listing
         for listing in sorted(listings)
@@ -63,12 +63,22 @@ def find_undeclared(
     ]
 
 
-def describe_undeclared(listings: Collection[Listing]) -> str:
+def iter_planned_matches(planned: Iterable[str], pattern: str) -> Iterator[str]:
+    """Yield those of some declared outputs whose files a listing would find."""
+    return (path for path in planned if is_selected(path, pattern) or is_selected(pattern, path))
+
+
+def describe_undeclared(listings: Collection[Listing], *, is_private: bool) -> str:
     """Return the error for a result of `find_undeclared`."""
     entries = dict.fromkeys(re.sub(r"(?<=/)(\*\*/)?\*+$", "", listing.pattern) for listing in listings)
     script = next(iter(listings)).script
     subject = "its Python code" if script == "-c" else script
     quoted = ", ".join(f'"{entry}"' for entry in entries)
+    if not is_private:
+        return (
+            f"{subject} lists {', '.join(entries)}, where another task may write at the same time. "
+            f"Order the two tasks with needs, or add to its inputs: [{quoted}]"
+        )
     return (
         f"{subject} lists {', '.join(entries)}, where the job's private directory has no files. "
         f"If it creates them, declare them as outputs; otherwise add to its inputs: [{quoted}]"

@@ -141,7 +141,7 @@ def estimate_copied_sources(definition: WorkflowDefinition, params: Mapping[str,
     jobs = [
         task
         for task in definition.task_templates
-        if task.kind is TaskKind.JOB and not prefers_project_dir(task.spec.get("workdir"), task.spec.get("function"))
+        if task.kind is TaskKind.JOB and not _is_in_project(task)
         if with_cached or task.uncached_reason or not task.spec.get("outputs")
     ]
     if not jobs or len(definition.task_templates) > _MAX_ALWAYS_PLANNED_TASKS:
@@ -212,24 +212,39 @@ def find_missing_inputs(
 
 
 def _find_undeclared_listings(run: KnownRun) -> Iterator[ValidationProblem]:
-    """Yield a problem for each task whose scripts list files of the project that its jobs would not get."""
+    """Yield a problem for each task whose scripts list files that its jobs would not get, or would not wait for."""
     reader = SourceReader(_OWN_FILES, None)
-    outputs = {normalize_path(to_wildcards(path)) for task in run.templates for path in list_outputs(task)}
-    planned = [path for path in outputs if path.partition("/")[0].strip("*.")]
-    for task in (task for task in run.templates if task.kind is TaskKind.JOB and task.n not in run.optional):
-        is_command = "function" not in task.spec and task.spec.get("workdir") != "project"
-        if not is_command or not _CODE_PATTERN.search(task.spec_json):
+    all_outputs = [path for task in run.templates for path in _list_output_patterns(task)]
+    for task in (task for task in run.templates if task.kind is TaskKind.JOB):
+        is_private = task.spec.get("workdir") != "project"
+        if "function" in task.spec or (is_private and task.n in run.optional):  # A private job checks this too.
+            continue
+        if not _CODE_PATTERN.search(task.spec_json):
             continue
         with suppress(ValidationError, TaskFailedError, OSError):  # The job itself reports this.
             spec = JobSpec.model_validate(run.render(task, run.list_items(task.n)[0]), context=UNRENDERED_CONTEXT)
-            inputs = [*spec.inputs] or run.list_upstream_outputs(task.n)
+            inputs = [*spec.inputs] or (run.list_upstream_outputs(task.n) if is_private else [])
             spec = spec.model_copy(update={"inputs": tuple(map(to_wildcards, inputs))})
-            if (
-                undeclared := InputResolver(spec, FileView(), reader)
-                .resolve(missing_ok=True, planned=planned)
-                .undeclared
-            ):
-                yield ValidationProblem(("tasks", task.name), describe_undeclared(undeclared))
+            planned = all_outputs if is_private else _list_concurrent_outputs(run, task.n)
+            resolver = InputResolver(spec, FileView(), reader)
+            if undeclared := resolver.resolve(is_private=is_private, missing_ok=True, planned=planned).undeclared:
+                yield ValidationProblem(("tasks", task.name), describe_undeclared(undeclared, is_private=is_private))
+
+
+def _list_output_patterns(task: TaskPlan) -> list[str]:
+    outputs = (normalize_path(to_wildcards(path)) for path in list_outputs(task))
+    return [path for path in outputs if path.partition("/")[0].strip("*.")]
+
+
+def _list_concurrent_outputs(run: KnownRun, n: int) -> list[str]:
+    """Return what a job in the project could expect from the tasks that do not wait for it, nor it for them."""
+    found = []
+    for task in run.list_concurrent(n):
+        outputs = _list_output_patterns(task)
+        if task.spec.get("workdir") != "project":  # Nearly every job has a file at the top, where it stays unseen.
+            outputs = [path for path in outputs if "/" in path or "." not in path]
+        found += outputs
+    return found
 
 
 def _find_jobs_in_project(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:
@@ -522,7 +537,7 @@ class KnownRun:
         if self._planning_problems and not _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)):
             yield from self._planning_problems
         yield from self._item_problems
-        yield from islice(self._find_conflicts(), 1)
+        yield from islice(chain(self._find_conflicts(), self._find_replaced_directories()), 1)
         if chained := next(self._find_chained_items(), None):
             yield chained
             return
@@ -602,9 +617,41 @@ class KnownRun:
                         )
                         yield ValidationProblem((*task.spec_path, "outputs"), message)
 
+    def _find_replaced_directories(self) -> Iterator[ValidationProblem]:
+        """Yield a problem for each directory that two jobs share because both of their conditions are true."""
+        certain = {
+            task.n: task
+            for task in self.templates
+            if task.n not in self.optional and task.n not in self.items and not _is_in_project(task)
+        }
+        for task in (task for task in certain.values() if task.spec.get("inputs")):
+            for first in (certain[n] for n in task.inferred_needs - task.file_needs if n in certain):
+                for name in (one for one in list_outputs(task) if one.endswith("/") and one in list_outputs(first)):
+                    message = (
+                        f"'{first.name}' runs too, and {name} is replaced as a whole, which would drop its files; "
+                        f"list {name} in inputs too, or give each task its own outputs"
+                    )
+                    yield ValidationProblem((*task.spec_path, "outputs"), message)
+
     def find_unordered_writer(self, n: int, name: str) -> str | None:
         """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
         return next((self.planned[m].name for m in self._known_outputs.find(name) if not self._are_ordered(n, m)), None)
+
+    def list_concurrent(self, n: int) -> list[TaskPlan]:
+        """Return the tasks that may run at any time relative to one."""
+        upstream = find_downstream({n}, lambda m: self.planned[m].needs)
+        downstream = find_downstream({n}, lambda m: self._successors.get(m, ()))
+        is_finally = self.planned[n].policy.is_finally
+        others = (task for task in self.templates if task.n not in upstream and task.n not in downstream)
+        return [task for task in others if task.policy.is_finally == is_finally]
+
+    @cached_property
+    def _successors(self) -> dict[int, list[int]]:
+        successors = dict[int, list[int]]()
+        for task in self.planned:
+            for need in task.needs:
+                successors.setdefault(need, []).append(task.n)
+        return successors
 
     def _are_ordered(self, n: int, m: int) -> bool:
         return n == m or any(a in find_downstream({b}, lambda k: self.planned[k].needs) for a, b in ((m, n), (n, m)))
@@ -663,6 +710,10 @@ class KnownRun:
 def _list_source_paths(source: ItemSourceSpec) -> list[str]:
     files = [name for n, name in enumerate(source.files) if n not in source.produced]
     return files if source.files else [normalize_path(to_star_pattern(source.pattern))]
+
+
+def _is_in_project(task: TaskPlan) -> bool:
+    return prefers_project_dir(task.spec.get("workdir"), task.spec.get("function"))
 
 
 def _has_open_condition(task: TaskPlan) -> bool:

@@ -272,3 +272,25 @@ def test_log_of_a_task_without_outputs_is_published_if_it_exists(tmp_path: Path,
     write_workflow(tmp_path, tasks, publish=["loud.log", "quiet.log"])
     terminal.check_output("run", "w.yaml")
     assert list_files(tmp_path / "results") == {"loud.log"}
+
+
+@pytest.mark.parametrize(("inputs", "expected"), [([], "a\nb\n"), ("w.yaml", None)])
+def test_tasks_whose_conditions_are_both_true_drop_no_file(
+    tmp_path: Path, terminal: Terminal, inputs, expected
+) -> None:
+    tasks = {
+        "size": {"shell": "echo 5 | tee size > $WARRENER_OUTPUT", "outputs": "size"},
+        "a": {"when": "tasks.size.output > 1", "outputs": "out/", "shell": "mkdir -p out; touch out/a"},
+        "b": {
+            "when": "tasks.size.output > 2",
+            "inputs": inputs,
+            "outputs": "out/",
+            "shell": "mkdir -p out; touch out/b",
+        },
+        "c": {"inputs": "out/", "outputs": "n", "shell": "ls out > n"},
+    }
+    write_workflow(tmp_path, tasks, publish=["n"])
+    result = terminal.run("run", "w.yaml")
+    listing = tmp_path / "results/n"
+    assert (listing.read_text() if listing.exists() else None) == expected
+    assert ("would drop out/a" in result.stdout + result.stderr) == (expected is None)

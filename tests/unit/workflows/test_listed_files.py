@@ -163,6 +163,28 @@ def test_listing_of_what_an_unrelated_task_writes_stops(project: Path, output: s
     assert [problem.path for problem in find_missing_inputs(definition, {})] == [("tasks", "b")]
 
 
+@pytest.mark.parametrize(
+    ("writer", "reader", "problems"),
+    [
+        ({}, {}, 1),
+        ({"workdir": "project"}, {"when": "params.go"}, 1),
+        ({}, {"inputs": "data/*.csv"}, 0),
+        ({}, {"needs": ["a"]}, 0),
+        ({"needs": ["b"]}, {}, 0),
+        ({"outputs": "meta/x.csv"}, {}, 0),
+    ],
+)
+def test_job_in_the_project_lists_nothing_that_is_written_meanwhile(project: Path, writer, reader, problems) -> None:
+    (project / "run.py").write_text("import glob\nglob.glob('data/*.csv')")
+    tasks = {
+        "a": {"shell": "true", "outputs": "data/x.csv"} | writer,
+        "b": {"shell": "python run.py", "workdir": "project"} | reader,
+    }
+    workflow = set_directory({"workflow": "w", "params": {"go": True}, "tasks": tasks}, project)
+    found = find_missing_inputs(WorkflowDefinition.parse(workflow), {})
+    assert ["another task may write" in problem.message for problem in found] == [True] * problems
+
+
 @pytest.mark.parametrize(("first", "problems"), [("meta/x", 1), ("data/x.csv", 0)])
 def test_stop_comes_before_the_first_job(project: Path, first: str, problems: int) -> None:
     (project / "run.py").write_text("import glob\nglob.glob('data/*.csv')")
@@ -198,7 +220,7 @@ def test_target_of_a_writer_is_no_input(project: Path, code: str) -> None:
 
 def test_deep_code_is_scanned(project: Path) -> None:
     chain = "".join(f"def f{n}(p): return f{n + 1}(p)\n" for n in range(1_000))
-    code = chain + "def f1000(p): return open(p)\nf0('meta/notes.json')"
+    code = chain + "def f1000(p): return open(f'{p}/notes.json')\nf0('meta')"
     assert [entry.path for entry in resolve(project, code).entries] == ["meta/notes.json", "run.py"]
     code = "x <- " + "file.path(" * 3_000 + "'meta/notes.json'" + ")" * 3_000
     assert [entry.path for entry in resolve(project, code, "run.R").entries] == ["meta/notes.json", "run.R"]

@@ -42,7 +42,7 @@ from warrener.workflows.planning.file_dependencies import (
 from warrener.workflows.planning.graph import (
     TaskEdges,
     TaskTemplateReferences,
-    add_environment_edges,
+    add_waiting_edges,
     build_edges,
     collect_references,
     compute_reachability,
@@ -524,7 +524,8 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
         return ()
     certain = {n: inferred.certain_writers for n, inferred in files.items()}
     tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
-    tasks, all_edges = add_environment_edges(tasks, edges, graph.numbers)
+    waits = {n: inferred.earlier_writers for n, inferred in files.items()}
+    tasks, all_edges = add_waiting_edges(tasks, edges, graph.numbers, waits)
     parsed = _map_by_spec(
         tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph), problems), problems
     )
@@ -595,7 +596,7 @@ def _bind_task(shared: ParsedTask, n: int, task: TaskSpec, graph: _DeclaredGraph
         uncached_reason=task.uncached_reason,
     )
     if (files := graph.files.by_task.get(n)) is not None:
-        inferred = frozenset(files.edges.keys() - graph.edges[n].keys())
+        inferred = frozenset({*files.edges, *files.earlier_writers} - graph.edges[n].keys())
         plan = replace(plan, file_needs=frozenset(files.writers), inferred_needs=inferred)
     return replace(shared, plan=plan)
 

@@ -2,7 +2,7 @@
 
 The result of such a race would be nondeterministic. For inputs and outputs, only definite conflicts are reported. File
 names that vary within a run are therefore compared only between maps over the same items. Tasks with `when` are
-ignored, because only one of them may run. A reader and a writer are usually already ordered by `file_dependencies.py`.
+left to `shared_outputs.py`. A reader and a writer are usually already ordered by `file_dependencies.py`.
 
 The opposite rule applies to the `files` of a job that works in the project: a conflict is reported unless it is
 definitely harmless. A task that runs another task's script would succeed with a wrong result, and renaming is easy.

@@ -61,6 +61,7 @@ from warrener.workflows.planning.path_patterns import (
     join_patterns,
     to_stars,
 )
+from warrener.workflows.planning.shared_outputs import order_shared_outputs
 from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.declared_paths import (
     DeclaredPath,
@@ -125,6 +126,8 @@ class TaskFileDependencies:
     """See `JobSpec.companion_outputs`."""
     index_hint: str = ""
     """See `JobSpec.index_hint`."""
+    earlier_writers: set[int] = field(default_factory=set)
+    """The jobs that this one waits for only because they may write its outputs too. See `shared_outputs.py`."""
 
 
 class FileDependencies(NamedTuple):
@@ -166,8 +169,10 @@ def infer_file_dependencies(
         if tasks[n].kind is TaskKind.JOB:
             result = by_task.setdefault(n, TaskFileDependencies())
             result.upstream_outputs += tuple(sorted(forms.difference(result.upstream_outputs)))
-    order = Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
-    for n, outputs, index_hint in CompanionFinder(tasks, known, order.is_before).iter_jobs():
+    edges = [{**needs, **by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)]
+    for n, writers in order_shared_outputs(tasks, edges, matcher.parser).items():
+        by_task.setdefault(n, TaskFileDependencies()).earlier_writers = writers
+    for n, outputs, index_hint in CompanionFinder(tasks, known, Ancestry(edges).is_before).iter_jobs():
         result = by_task.setdefault(n, TaskFileDependencies())
         result.companion_outputs = outputs
         result.index_hint = index_hint

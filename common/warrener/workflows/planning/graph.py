@@ -491,19 +491,25 @@ def get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
     return {n: on for n, on in edges.items() if on is None or on.cases}
 
 
-def add_environment_edges(
-    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], numbers: Mapping[str, int]
+def add_waiting_edges(
+    tasks: Sequence[TaskSpec],
+    edges: Sequence[TaskEdges],
+    numbers: Mapping[str, int],
+    waits: Mapping[int, Collection[int]],
 ) -> tuple[list[TaskSpec], list[TaskEdges]]:
-    """Make jobs wait for the tasks that build their environments, without changing the result of any join."""
+    """Make jobs wait for their `waits` and for the builds of their environments, without changing any join's result."""
     tasks = [*tasks]
     edges = [*edges]
     for n, task in enumerate(tasks):
-        if not task.environment:
+        awaited = sorted(waits.get(n, ()))
+        if task.environment:
+            awaited.append(numbers[task.environment])
+        if not awaited:
             continue
-        if not edges[n] and task.policy.join is not JoinMode.ALL_SUCCEEDED:  # It would skip the job for this one edge.
+        if not edges[n] and task.policy.join is not JoinMode.ALL_SUCCEEDED:  # It would skip the job for these edges.
             policy = task.policy.model_copy(update={"join": JoinMode.ALL_SUCCEEDED})
             tasks[n] = replace(task, spec=dict(task.spec), policy=policy)
-        edges[n] = {**edges[n], numbers[task.environment]: ON_FINISHED}
+        edges[n] = {**edges[n], **dict.fromkeys(awaited, ON_FINISHED)}
     return tasks, edges
 
 
