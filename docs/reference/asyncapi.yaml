@@ -2844,6 +2844,11 @@ components:
           - type: 'null'
           default: null
           title: Change
+        doubt:
+          default: ''
+          maxLength: 1000
+          title: Doubt
+          type: string
         problem:
           default: ''
           maxLength: 1000
@@ -2917,6 +2922,10 @@ components:
         is_linked:
           default: false
           title: Is Linked
+          type: boolean
+        is_uncached:
+          default: false
+          title: Is Uncached
           type: boolean
         lacks_script_files:
           default: false
@@ -5112,7 +5121,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 9
+      maxItems: 10
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -5152,6 +5161,10 @@ components:
       - default: ''
         maxLength: 200
         title: Unclear Input
+        type: string
+      - default: ''
+        pattern: ^[0-9a-f]{0,32}$
+        title: Values Digest
         type: string
       type: array
     TaskKind:
@@ -5204,6 +5217,7 @@ components:
         files:
           $ref: '#/components/schemas/TaskFiles'
           default:
+          - ''
           - ''
           - ''
           - ''

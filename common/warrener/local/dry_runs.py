@@ -172,6 +172,9 @@ class _SimulatedRun(Driver):
     def find_lost_file(self, call: Call) -> str:  # noqa: ARG002
         return ""
 
+    def find_changed_input(self, call: Call) -> str:  # noqa: ARG002
+        return ""
+
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         name = f"{task.__module__}:{task.__qualname__}"
         if name not in self._fingerprints:  # Its cache key depends on how a worker pickles it.

@@ -187,7 +187,7 @@ class CallEncoder:
         with suppress(TypeError, ValueError):  # The call reports its own error, or the function has no signature.
             arguments = bind_arguments(function, args, kwargs)[1]
         roots = graph.find([function, *self._caller.code])
-        names = graph.paths.list_for_call(roots, function, arguments, is_cached=True)
+        names = graph.paths.list_for_call(roots, function, arguments)
         return graph.find_files(names, is_cached=True)
 
     def _store_bytes(self, content: bytes) -> Json:

@@ -370,7 +370,7 @@ class RunStarter:
 
     def _find_obstacle(self, run: RunDetailView) -> str:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
-        if changes := self._find_changed_uploads(run) or self._find_changed_packages(run):
+        if changes := self._find_changed_uploads(run):
             return changes
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
@@ -415,7 +415,7 @@ class RunStarter:
         before, after = ({entry.path: entry.identity for entry in drop_volatile(files)} for files in manifests)
         return describe_file_change(before, after)
 
-    def _find_changed_packages(self, run: RunDetailView) -> str:
+    def _find_changed_packages(self, run: RunView) -> str:
         """Name the packages that differ from those of the lock file with which a run was submitted."""
         from warrener.client.project_environment import describe_lock_change
 
@@ -424,7 +424,9 @@ class RunStarter:
 
     def _stop_if_changed(self, run: RunDetailView) -> str:
         """Stop an abandoned run whose inputs have changed, so that it can be rerun. For any other run, name them."""
-        if self._is_interrupted(run) or not (changes := self._client.check_inputs(run.id)):
+        if self._is_interrupted(run):
+            return ""
+        if not (changes := self._find_changed_packages(run) or self._client.check_inputs(run.id)):
             return ""
         self._retire_abandoned()
         return "" if self._is_interrupted(run) else changes
@@ -454,12 +456,14 @@ class RunStarter:
     def _resume(self, run: RunView, max_parallel: int) -> RunView:
         """Continue an interrupted run in a linked run, and return that."""
         key = self._build_key(run.id)
+        definition = self._upload() if self._find_changed_packages(run) else None  # It has the new lock file.
         self._locks.hold(key)
         self._locks.remove(run.key)
         try:
             resumed = self._client.rerun(
-                run.id, key=key, max_parallel=max_parallel, choose=self._choose, reason="its command was repeated"
-            )
+                run.id, workflow=definition, key=key, max_parallel=max_parallel, choose=self._choose,
+                reason="its command was repeated",
+            )  # fmt: skip
         except ConflictError:
             self._locks.release()
             self._locks.remove(key)
@@ -483,14 +487,7 @@ class RunStarter:
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         workflow = self._workflow
-        project = options.get("project")
-        definition = self._client.upload_workflow(
-            workflow,
-            project=project,
-            target=options.get("target"),
-            on_progress=self._follower.notify,
-            choose=self._choose,
-        )
+        definition = self._upload()
         if workflow.function is None:
             view = self._predict_failures(definition, previous, force=force)
             if view is not None:
@@ -510,6 +507,15 @@ class RunStarter:
             if ids := [other.id for other in others if other.workflow == name]:
                 self._follower.notify(f"warning: {name} is also running in this directory as {', '.join(ids[:3])}")
         return run
+
+    def _upload(self) -> dict[str, Json]:
+        return self._client.upload_workflow(
+            self._workflow,
+            project=self._options.get("project"),
+            target=self._options.get("target"),
+            on_progress=self._follower.notify,
+            choose=self._choose,
+        )
 
     def _predict_failures(
         self, definition: dict[str, Json], previous: RunView | None, *, force: bool

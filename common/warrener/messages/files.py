@@ -66,6 +66,7 @@ def hash_layers(layers: Iterable[Layer]) -> str:
 
 
 _MAX_WRITTEN_LENGTH = 10_000
+_MIN_STORED_FIELDS = 4
 MAX_FOUND_LENGTH = 400_000
 
 
@@ -81,7 +82,8 @@ class TaskFiles(NamedTuple):
         found: Those of its optional outputs and the files of its splits that exist, one on each line.
         left: For a cached function, the digest of the files that it has left in the project and of its outputs.
         touched_by: The run in which `--touch` has accepted these outputs, if the job has not computed them.
-        unclear_input: An input to which either a cached function or somebody else has added while it ran.
+        unclear_input: An input that either a function or somebody else has changed while it ran.
+        values_digest: If it is not cached, covers only the variables and the URLs in `input_digest`, if there are any.
     """
 
     outputs: _OptionalDigest = ""
@@ -93,6 +95,7 @@ class TaskFiles(NamedTuple):
     left: ShortDigest = ""
     touched_by: RunIdText | Literal[""] = ""
     unclear_input: Annotated[str, Field(max_length=MAX_KEY_FILE_NAME_CHARS), SanitizeForStorage] = ""
+    values_digest: ShortDigest = ""
 
     def matches_project(self, project_outputs: str | None) -> bool:
         """Return whether the project still has what the attempt has left there. See `InputDigests`."""
@@ -111,8 +114,9 @@ class TaskFiles(NamedTuple):
     @property
     def text(self) -> str:
         """The form in which the database keeps this."""
-        is_long = self.written or self.found or self.left
-        fields = self if self.unclear_input else self[:8] if self.touched_by else self[:7] if is_long else self[:4]
+        fields = [*self]
+        while len(fields) > _MIN_STORED_FIELDS and not fields[-1]:
+            fields.pop()
         return json.dumps(fields, separators=(",", ":"))
 
 
@@ -170,6 +174,8 @@ class InputQuery(MessageModel):
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
     is_linked: bool = False
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
+    is_uncached: bool = False
+    """With `recorded`, whether repeating the task may do harm. Some changes are then only a `doubt`."""
     lacks_script_files: bool = False
     """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
     has_narrow_inputs: bool = False
@@ -216,6 +222,8 @@ class InputDigests(MessageModel):
     """The upstream tasks whose manifests are missing."""
     change: MessageText | None = None
     """For a query with `time_s`, what has changed since the task read its inputs. It is empty if nothing has."""
+    doubt: MessageText = ""
+    """A change that may or may not outdate an uncached task: one to its software, or to a file that is not declared."""
     problem: MessageText = ""
     is_task_error: bool = False
     """Whether `problem` would make the job fail, as a missing input does."""

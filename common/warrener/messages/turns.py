@@ -102,6 +102,8 @@ class NewCall(MessageModel):
     """Whether it may take its result from the run that this one continues."""
     lost_file: _Text = ""
     """A file that it has written in that run, and that has been changed or deleted since. It must then run again."""
+    changed_input: _Text = ""
+    """For a call on a long-running worker, a file that it has read in that run, and that has changed since."""
     manifest: str = Field(default="", pattern=r"^([0-9a-f]{64})?$")
     """The manifest of the upstream files and the stored values that it gets."""
 

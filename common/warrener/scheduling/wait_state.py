@@ -125,6 +125,7 @@ class CallState:
     repeats: str = ""
     """If it only repeats the work of an earlier run, the state in which that has ended. The scheduler sets this."""
     is_cleanup: bool = False
+    changed_input: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +179,8 @@ class TaskWaitState:
         awaited: The values that met the conditions, as JSON.
         inputs: What a worker has found out about the job's inputs, until that has been used.
         input_change: Their `change`, if a task of a linked run has asked what has changed since its predecessor ran.
+        input_doubt: Their `doubt`.
+        undecided: The predecessor whose result the task has neither kept nor repeated, because of that doubt.
         checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
         inherited_approval_at: For a map that has kept the approval of an earlier run, the time from which a change to
             a file makes an item ask again.
@@ -210,6 +213,8 @@ class TaskWaitState:
     awaited: str | None = None
     inputs: ExaminedInputs | None = None
     input_change: str | None = None
+    input_doubt: str = ""
+    undecided: TaskRef | None = None
     input_size_bytes: int | None = None
     checkpoint_owner: TaskRef | None = None
     inherited_approval_at: datetime | None = None

@@ -477,7 +477,7 @@ class InputResolver:
         undeclared, listed = self._check_listings(declared, planned) if self._listings else ([], [])
         if undeclared and not missing_ok:
             raise TaskFailedError(FailureCause.REJECTED, describe_undeclared(undeclared, is_private=is_private))
-        for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
+        for text, is_path in dict.fromkeys(iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
         used = self._add_used(words, left, tried)
@@ -925,7 +925,7 @@ class InputResolver:
         request = request._replace(search_path=_list_search_path(self._spec, job_words), parameters=parameters)
         uses = self._reader.scan_script(text := json.dumps(request), base, is_upload=is_uploaded)
         if uses.is_open:  # The script may be told where its modules are.
-            values = (value for value, _ in _iter_argument_texts([self._spec.params, self._spec.config]))
+            values = (value for value, _ in iter_argument_texts([self._spec.params, self._spec.config]))
             outside = sorted(filter(is_external_path, {*values, *(word.text for word in job_words)}))
             text = json.dumps(request._replace(search_path=[*request.search_path, *outside]))
             uses = self._reader.scan_script(text, base, is_upload=is_uploaded)
@@ -950,8 +950,8 @@ class InputResolver:
         inherited = [
             self._reader.env.get(name) for name in variables if name not in (*self._spec.env, *INHERITED_ENV_VARS)
         ]
-        own = {text for text, _ in _iter_argument_texts([self._spec.params, inherited])}
-        shared = {text for text, _ in _iter_argument_texts(self._spec.config) if not text.startswith("/")}
+        own = {text for text, _ in iter_argument_texts([self._spec.params, inherited])}
+        shared = {text for text, _ in iter_argument_texts(self._spec.config) if not text.startswith("/")}
         paths = (normalize_path(text) for text in sorted(own | shared) if text.strip("./"))
         return [path for path in paths if "directory" in self._probe("type", path)]
 
@@ -1080,17 +1080,17 @@ def list_job_words(spec: JobSpec) -> list[CommandWord]:
     return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
 
 
-def _iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tuple[str, bool]]:
+def iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tuple[str, bool]]:
     """Yield the strings in a function's encoded arguments, each with whether it can be a `Path`."""
     if isinstance(node, str):
         yield node, is_path
     elif isinstance(node, dict) and isinstance(tag := node.get("$type"), str) and "value" in node:
         if tag not in _OPAQUE_TAGS:
             is_path = tag == "Path" or "pathlib:Path" in str(node.get("as"))
-            yield from _iter_argument_texts(node["value"], is_path=is_path)
+            yield from iter_argument_texts(node["value"], is_path=is_path)
     elif isinstance(node, (list, dict)):
         for item in node.values() if isinstance(node, dict) else node:
-            yield from _iter_argument_texts(item, is_path=is_path)
+            yield from iter_argument_texts(item, is_path=is_path)
 
 
 def suggest_path(directory: Path, name: str) -> str:

@@ -86,14 +86,15 @@ def test_file_that_the_call_itself_writes_is_no_input_but_must_stay_as_it_is(ter
 
 
 @pytest.mark.slow
-def test_rerun_repeats_an_uncached_call_only_if_somebody_else_has_changed_its_file(terminal: Terminal) -> None:
+def test_rerun_asks_about_an_uncached_call_only_if_somebody_else_has_changed_its_file(terminal: Terminal) -> None:
     check = 'pl.DataFrame({"n": [9]}).write_csv("data/a.csv"); assert os.path.exists("../ready")'
     body = 'return pl.read_csv(f"data/{name}.csv")["n"][0]'
     project = Project(terminal, body, "import polars as pl", check, cache=False)
     assert project.run() == ("failed", "a b")
     project.write("b", 3)
     (project.root.parent / "ready").touch()
-    assert project.run("rerun", "last", "--watch") == ("1 3", "b")
+    assert "data/b.csv changed since read[b] finished" in terminal.run("rerun", "last").stderr
+    assert project.run("rerun", "last", "--watch", "--from", "read[b]") == ("1 3", "b")
 
 
 @pytest.mark.slow

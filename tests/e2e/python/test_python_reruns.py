@@ -371,7 +371,11 @@ def _interrupt_second_call(project: Project, during_first: Callable[[], object] 
 def test_resume_repeats_a_call_whose_input_was_edited_while_it_ran(project: Project, reader: str) -> None:
     rates = _write_rates_workflow(project, *READERS[reader])
     _interrupt_second_call(project, lambda: rates.write_text("2"))
-    assert "Returned: '2'" in project.terminal.check_output("run", "flow.py")
+    choice = ()
+    if reader != "declared":
+        assert "rates.csv changed while get_rate was using it" in project.terminal.run("run", "flow.py").stderr
+        choice = ("--choose", "repeat-work")
+    assert "Returned: '2'" in project.terminal.check_output("run", "flow.py", *choice)
     rates.unlink()  # The repeated call must not have been cached as one that needs no file.
     assert project.terminal.run("run", "flow.py").returncode == 1
 
@@ -397,7 +401,7 @@ def test_call_fails_like_a_new_one_if_its_input_was_deleted(project: Project, re
     rates = _write_rates_workflow(project, *READERS[reader])
     _interrupt_second_call(project)
     rates.unlink()
-    done = project.terminal.run(*command.split())
+    done = project.terminal.run(*command.split(), *(["--choose", "repeat-work"] if "uncached" in reader else []))
     assert done.returncode == 1
     assert "rates.csv" in done.stdout + done.stderr
 
@@ -406,9 +410,9 @@ def test_call_fails_like_a_new_one_if_its_input_was_deleted(project: Project, re
 @pytest.mark.parametrize(
     ("options", "command", "expected"),
     [
-        ("", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
+        ("outputs='rates.csv'", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
         ("cache=True, outputs='rates.csv'", '["sed", "-i", "s/1/11/", "rates.csv"]', "11"),
-        ("", '["sh", "-c", "printf 2 | tee -a $0", "rates.csv"]', "12"),
+        ("", '"printf 2 >> rates.csv", shell=True', "12"),
     ],
 )
 def test_resume_keeps_a_call_whose_program_has_changed_its_file(

@@ -305,8 +305,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             params: New values for some parameters. Mappings are merged, and all other values are kept.
             key: An idempotency key for the linked run.
             max_parallel: Replaces the `max_parallel` with which the earlier run was submitted.
-            choose: What to do if there are two readings: `keep-work` or `repeat-work` after a cleanup, `old-config` or
-                `new-config` after an edit of a configuration file, and `without-variables`.
+            choose: What to do if there are two readings: `keep-work` or `repeat-work` after a cleanup, an upgrade or
+                a change to an undeclared file, `old-config` or `new-config` after an edit of a configuration file, and
+                `without-variables`.
             variables: Values for those variables of the run's local command that are no longer known.
             params_source: The files from which `params` were read, so that a later rerun notices an edit.
             reason: The reason to record in the run's audit log.

@@ -8,8 +8,9 @@ from typing import Any, NoReturn, cast
 
 from warrener.sdk.job_protocol import JobRequest
 from warrener.sdk.watching.audit_events import CHANGE_EVENTS, DELETED, EMPTIED, EMPTY_TABLE_EVENT, subscribe, unwatched
+from warrener.sdk.watching.data_files import DataFiles
 from warrener.sdk.watching.packaged_files import PackagedFiles
-from warrener.sdk.watching.side_effects import EffectWatcher, is_in_import, is_inside, select_open
+from warrener.sdk.watching.side_effects import EffectWatcher, is_in_import, select_open
 from warrener.sdk.watching.sqlite_statements import watch_databases
 from warrener.sdk.watching.write_log import (
     APPENDED,
@@ -43,7 +44,6 @@ class JobEffects(EffectWatcher):
     ) -> None:
         self._refuse = refuse
         self._noted: set[tuple[str, str]] = set()
-        self._named: set[str] = set()
         self._databases: set[str] = set()
         """Those that the imports have connected to."""
         self._at_spawn: tuple[str, list[str]] | None = None
@@ -73,7 +73,7 @@ class JobEffects(EffectWatcher):
             )
 
     def _wants_reads(self) -> bool:
-        return bool(self._named)
+        return False
 
     def _handle_deleted_rows(self, path: str) -> None:
         if self._is_importing and self._load().list_calls(path):
@@ -84,10 +84,8 @@ class JobEffects(EffectWatcher):
         with unwatched():
             self._is_importing = False
             self._check_spawned_programs()
-            self._named = {*map(os.path.abspath, inputs)}
-            for path in arguments:
-                if path not in self._named and not os.path.isdir(path):
-                    self._named.add(path)
+            for path in {*arguments}.difference(map(os.path.abspath, inputs)):
+                if not os.path.isdir(path):
                     self._pass_on(path, NAMED)
             for path in select_open(self._written):  # The function may write to a log that its module has opened.
                 self._note(path, APPENDED)
@@ -109,7 +107,7 @@ class JobEffects(EffectWatcher):
         elif use == DELETED:
             for entry in iter_tree(path):
                 self._note(entry, REPLACED)
-        elif use != READ or path in self._named:
+        elif use not in (READ, SPAWNED):
             self._note(path, use)
 
     def _note(self, path: str, use: str) -> None:
@@ -158,7 +156,7 @@ class JobEffects(EffectWatcher):
 class WorkerCallEffects(JobEffects):
     """Watches one of the many calls of a process, which passes the `JOB_EVENTS` to `receive`.
 
-    No worker examines the inputs of such a call, so this also records which files of the project it reads.
+    No worker examines the inputs of such a call, so this also records which data files it reads.
     """
 
     def __init__(
@@ -168,6 +166,7 @@ class WorkerCallEffects(JobEffects):
         # The process may have changed to its caller's directory.
         self._project = cast("str", request["directory"])
         self._read: dict[str, Any] = {}
+        self._data = DataFiles(self._project, request["site"])
 
     def _wants_reads(self) -> bool:
         return True
@@ -183,7 +182,7 @@ class WorkerCallEffects(JobEffects):
                 self._write_log.add_reads(self._request["writer"], read)
 
     def _handle(self, path: str, use: str) -> None:
-        is_input = use in (READ, NAMED) and not self._is_importing and is_inside(path, self._project)
+        is_input = use in (READ, NAMED) and not self._is_importing and path in self._data
         if is_input and path not in self._read and is_file(stamp := get_stamp(path)):
             self._read[path] = stamp
         super()._handle(path, use)

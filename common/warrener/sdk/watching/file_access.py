@@ -26,6 +26,8 @@ from warrener.sdk.watching.audit_events import (
     replace_function,
     subscribe,
 )
+from warrener.sdk.watching.data_files import DataFiles
+from warrener.sdk.watching.side_effects import is_in_import
 from warrener.sdk.watching.write_log import READ
 
 _MAX_ENTRIES = 100_000
@@ -35,7 +37,6 @@ _MAX_REPORT_BYTES = 8_000
 """The size of each list of paths in the job's answer."""
 _stat = os.stat
 """The function as it is before `FileWatcher.watch_existence_tests` wraps it."""
-_CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
 def list_file_versions(directory: str) -> dict[str, str]:
@@ -103,6 +104,7 @@ class FileWatcher:
         self._private = [] if os.getcwd() in self._roots else [os.getcwd()]
         self._ignored = [own_dir, os.path.realpath(own_dir), "/dev", "/proc", "/sys"]
         self._ignored += [path for path in (sys.prefix, sys.base_prefix) if not _get_name(workflow_dir or "", [path])]
+        self._data = DataFiles(workflow_dir, own_dir)
         self._declared = list[str]()
         self._inputs = set[str]()
         self._arguments = set[str]()
@@ -183,13 +185,13 @@ class FileWatcher:
             self._inputs.add(self._shorten(path))
             return
         is_read = access.reads and path not in self._written
-        directory, _, name = path.rpartition("/")
+        directory, _, _ = path.rpartition("/")
         kind = self._directory_kinds.get(directory) or self._classify(directory)
         if kind == "private":
             if is_read and access.is_certain and self._phase == "call" and not os.path.lexists(path):
                 _add(self._missed, path)
             return
-        is_new_data = is_read and kind == "data" and path not in self._read and not name.endswith(_CODE_SUFFIXES)
+        is_new_data = is_read and kind == "data" and path not in self._read and path in self._data
         if access.writes:
             _add(self._written, path)
         try:
@@ -202,7 +204,7 @@ class FileWatcher:
     def _classify(self, directory: str) -> str:
         """Return whether the files in a directory are `private`, `data` or `other`, and remember that."""
         file = f"{directory}/file"
-        kind = "private" if self._is_private(file) else "data" if self._is_data(file) else "other"
+        kind = "private" if self._is_private(file) else "data" if file in self._data else "other"
         if len(self._directory_kinds) < _MAX_ENTRIES:
             self._directory_kinds[directory] = kind
         return kind
@@ -215,7 +217,7 @@ class FileWatcher:
         if self._phase == "decode":
             self._inputs.add(self._shorten(os.path.dirname(pattern)))
         elif not self._is_private(pattern):
-            if self._is_data(pattern):
+            if pattern in self._data and not self._is_import_search(pattern):
                 _add(self._searched, pattern)
         elif self._phase == "call":  # A search at import time usually serves to build the workflow.
             _add(self._missed, pattern)
@@ -223,12 +225,12 @@ class FileWatcher:
     def _is_private(self, path: str) -> bool:
         return _get_name(path, self._private) is not None
 
-    def _is_data(self, path: str) -> bool:
-        """Return whether a path is in the workflow's directory, and is neither code nor in a hidden directory."""
-        if (name := _get_name(path, self._roots)) is None or _get_name(path, self._ignored):
-            return False
-        *parents, _ = parts = name.split("/")
-        return not any(part[0] == "." for part in parents) and not any(part.endswith(_CODE_SUFFIXES) for part in parts)
+    def _is_in_project(self, path: str) -> bool:
+        return _get_name(path, self._roots) is not None and path in self._data
+
+    def _is_import_search(self, pattern: str) -> bool:
+        """Return whether a library looks for modules or their metadata outside the project."""
+        return _get_name(pattern, self._roots) is None and (is_in_import() or os.path.dirname(pattern) in sys.path)
 
     def _shorten(self, path: str) -> str:
         path = os.path.abspath(path)
@@ -248,10 +250,13 @@ class FileWatcher:
             As `read`, what the function has used outside a private directory although it is not an input. As `missed`,
             the same for what it has looked for in its private directory. As `written`, what it has written elsewhere,
             or the argument that contains that. As `unwatched`, the audit events by which it has started processes,
-            whose paths are unknown. As `absent`, the files of the workflow's directory that it has failed to open.
+            whose paths are unknown. As `absent`, the data files that it has failed to open.
         """
         self._phase = ""
         self._missed.update(path for path in self._tested if not os.path.lexists(path))  # It has created the others.
+        # What is gone outside the project was temporary.
+        self._read = {path for path in self._read if self._is_in_project(path) or os.path.lexists(path)}
+        self._searched = {one for one in self._searched if self._is_in_project(one) or _has_start(one)}
         for path in self._read:  # A library such as SQLite writes without an event.
             with suppress(OSError):
                 if not self._is_covered(self._shorten(path)) and os.stat(path).st_mtime >= self._started_s:
@@ -268,11 +273,12 @@ class FileWatcher:
             "written": [
                 name
                 for path in written
-                if (name := self._shorten(path)) in self._inputs or path in self._arguments or self._is_data(path)
+                if (name := self._shorten(path)) in self._inputs or path in self._arguments or self._is_in_project(path)
             ],
             "unwatched": [*self._unwatched],
         }
         found["read"] += {*absent}.difference(_truncate(sorted(absent)))  # It is not cached unless all are reported.
+        found["read"] = _widen(found["read"])
         return {kind: _truncate(sorted(names)) for kind, names in found.items() if names}
 
 
@@ -287,6 +293,23 @@ def _is_tested_by_user(code_dir: str) -> bool:
 def _add(paths: set[str], path: str) -> None:
     if len(paths) < _MAX_ENTRIES:
         paths.add(path)
+
+
+def _has_start(pattern: str) -> bool:
+    return os.path.isdir(os.path.dirname(pattern.partition("*")[0]))
+
+
+def _widen(names: list[str]) -> list[str]:
+    """Return names that fit into a report. Patterns for their directories replace the deepest ones as needed."""
+    while len(_truncate(names)) < len(names):
+        depth = max(name.count("/") for name in names)
+        if all(name.endswith("**") for name in names if name.count("/") == depth):
+            depth -= 1
+        wider = {"/".join([*name.split("/")[:depth], "**"]) if name.count("/") >= depth else name for name in names}
+        if len(names) == 1 or wider == {*names}:
+            break
+        names = sorted(wider)
+    return names
 
 
 def _truncate(names: Sequence[str]) -> list[str]:

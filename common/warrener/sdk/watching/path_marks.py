@@ -29,6 +29,8 @@ PASS = "pass"  # noqa: S105
 COMMAND = "command"
 """As `PASS`, for a command line or a word of one. It is split as a shell would, and a word may be a directory."""
 MENTION = "mention"
+WATCH = "watch"
+"""It may read the path, in a call that is not cached. See `warrener.sdk.workflow_function.named_files`."""
 
 
 def mark_parameter(name: str) -> str:

@@ -13,9 +13,8 @@ seen to use. When the attempt has ended, however that happened, the worker moves
 `writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
 
 A stamp does not say who has changed a file, and a person may edit an input at any time before the worker sees the end
-of the attempt. `_Notes.find_author` decides that, for running and for ended attempts. An input that somebody else has
-changed is no longer the one with which the call started, so a resume or a rerun repeats the call. If the author is
-unclear, an unfinished call is repeated as well, and a person decides about one that has succeeded.
+of the attempt. A change is the attempt's own if Python has seen the write, or if the file is known as a result. Any
+other change is *unclear*: an unfinished call is then repeated, and a person decides about one that has succeeded.
 """
 
 from __future__ import annotations
@@ -25,11 +24,9 @@ import json
 import os
 import stat
 import time
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
-from enum import Enum, auto
 from fnmatch import fnmatchcase
-from functools import cache
 from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
@@ -44,26 +41,23 @@ STILL_OPEN = "open"
 # How an attempt uses a path. If it does so in several ways, the latest in this order counts.
 NAMED = "named"
 READ = "read"
+"""In the notes of an attempt, a declared input, which it must not change."""
+RESULT = "result"
+"""Named as a result, which a library or a program may write."""
 CREATED = "created"
 UPDATED = "updated"
 """Changed in place, like a database."""
 APPENDED = "appended"
 REPLACED = "replaced"
 """Overwritten or deleted."""
-_USES = (NAMED, READ, CREATED, UPDATED, APPENDED, REPLACED)
+_USES = (NAMED, READ, RESULT, CREATED, UPDATED, APPENDED, REPLACED)
 SPAWNED = "spawned"
-"""The attempt has started another program, which may write what Python has only read."""
 RETURNED = "returned"
 IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
-# What the worker knows about an input that the job's code is not known to write. See `WriteLog.mark_inputs`.
-DECLARED = "declared"
-CACHED = "cached"
-"""An input of a cached function, which has promised that it can be repeated."""
-
 UNCLEAR = "unclear"
-"""Takes the place of the use of an input to which either the attempt or somebody else has added."""
+"""Takes the place of the use of an input that either the attempt or somebody else has changed."""
 
 PATTERN = "pattern"
 """The attempt may write any file at or below a glob pattern, which is too costly to list for each attempt."""
@@ -101,21 +95,17 @@ class Write(NamedTuple):
     is_unclear: bool = False
 
 
-class _Author(Enum):
-    """Who has changed a path during an attempt."""
-
-    ATTEMPT = auto()
-    OTHER = auto()
-    UNCLEAR = auto()
-
-
 class Period(NamedTuple):
-    """The time during which an attempt may have written the files of a `PATTERN`."""
+    """The time during which an attempt may have written the files of a `PATTERN`.
+
+    With `is_guess`, it may just as well have read them. That is too little to excuse a change to somebody's input.
+    """
 
     pattern: str
     start_ns: int
     end_ns: int
     attempt: str
+    is_guess: bool = False
 
     def has(self, path: str, changed_ns: int) -> bool:
         """Return whether the attempt may have made a change to a file."""
@@ -207,6 +197,15 @@ class Writes:
         """Return the calls that have written a path."""
         return {write.writer for write in self.by_path.get(path, ())} - {FUNCTION}
 
+    def is_made_by_calls(self, path: str, stamp: Stamp) -> bool:
+        """Return whether a version of a file is certainly the work of the chain's calls."""
+        return any(write.stamp == stamp and not write.is_unclear for write in self._list_call_writes(path))
+
+    def is_left_by_function(self, path: str) -> bool:
+        """Return whether a path is as the workflow function has left it."""
+        stamps = (get_stamp(path), STILL_OPEN)
+        return any(write.writer == FUNCTION and write.stamp in stamps for write in self.by_path.get(path, ()))
+
     def is_left_by_calls(self, path: str) -> bool:
         """Return whether a path is as the chain's calls have left it.
 
@@ -221,7 +220,7 @@ class Writes:
                 return True
             parent = os.path.dirname(path)  # A call may have moved the whole directory.
             return get_stamp(parent) is None and self.is_left_by_calls(parent)
-        if any(write.stamp in (now, STILL_OPEN) for write in writes) or self._is_in_period(path):
+        if any(write.stamp in (now, STILL_OPEN) for write in writes) or self.is_in_period(path):
             return True
         uses = {write.use for write in writes}
         is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
@@ -242,12 +241,13 @@ class Writes:
                 undone.update(dict.fromkeys(self.list_calls(path), path))
         return undone
 
-    def _is_in_period(self, path: str) -> bool:
+    def is_in_period(self, path: str, *, with_guesses: bool = False) -> bool:
+        """Return whether a file was last changed while an attempt with a matching `PATTERN` ran."""
         if path in self._edits and self._edits[path] == get_stamp(path):
             return False
         with suppress(OSError):
             changed_ns = os.lstat(path).st_ctime_ns
-            return any(period.has(path, changed_ns) for period in self._periods)
+            return any(one.has(path, changed_ns) for one in self._periods if with_guesses or not one.is_guess)
         return False
 
     def _list_call_writes(self, path: str) -> list[Write]:
@@ -261,20 +261,14 @@ class _Notes:
         self.before: dict[str, Stamp] = {}
         self.uses: dict[str, str] = {}
         self.returned: set[str] = set()
-        self.marks: dict[str, str] = {}
         self.has_patterns = False
         self._tails: dict[str, int | None] = {}
-        self._has_spawned = False
         for path, _, use, stamp, tail in lines:
             if use == RETURNED:
                 self.returned.add(path)
-            elif use == SPAWNED:
-                self._has_spawned = True
             elif use == PATTERN:
                 self.has_patterns = True
-            elif use in (DECLARED, CACHED):
-                self.marks[path] = use
-            else:
+            elif use in _USES:
                 self.before.setdefault(path, stamp)
                 self._tails.setdefault(path, tail)
                 self.uses[path] = max(use, self.uses.get(path, NAMED), key=_USES.index)
@@ -282,29 +276,14 @@ class _Notes:
     def find_use(self, path: str) -> str:
         """Return how a path that has changed was written."""
         use = self.uses[path]
-        found = _infer_use(path, self.before[path], self._tails.get(path)) if use in (NAMED, READ) else use
-        is_product = found == APPENDED and path in self.returned  # A log would not be returned.
-        return REPLACED if is_product else found
+        if use in (NAMED, READ, RESULT):
+            use = _infer_use(path, self.before[path], self._tails.get(path))
+        is_product = use == APPENDED and path in self.returned  # A log would not be returned.
+        return REPLACED if is_product else use
 
-    def is_only_read(self, path: str) -> bool:
-        """Return whether nothing suggests that the attempt writes a path."""
-        use = self.uses[path]
-        if use == READ and not self._has_spawned:
-            return True
-        return use in (NAMED, READ) and self.marks.get(path) == DECLARED and path not in self.returned
-
-    def find_author(self, path: str, load_writes: Callable[[], Writes]) -> _Author:
-        """Return who counts as having changed a path."""
-        if self.is_only_read(path):
-            return _Author.OTHER
-        if self.uses[path] not in (NAMED, READ) or path in self.returned or self.marks.get(path) != CACHED:
-            return _Author.ATTEMPT
-        # A library or a program got the path, so either may have happened. Repeating a cached function is the safer
-        # mistake, unless it would work on what the run has made for it, or add to a log or a database twice.
-        writes = [write for write in load_writes().by_path.get(path, ()) if not write.is_unclear]
-        if self.find_use(path) == REPLACED:
-            return _Author.ATTEMPT if any(write.stamp == self.before[path] for write in writes) else _Author.OTHER
-        return _Author.ATTEMPT if writes else _Author.UNCLEAR
+    def is_result(self, path: str) -> bool:
+        """Return whether a change to a path is the attempt's own. A new file cannot have been its input."""
+        return self.uses[path] not in (NAMED, READ) or path in self.returned or not is_file(self.before[path])
 
 
 class WriteLog:
@@ -321,7 +300,7 @@ class WriteLog:
         lines = []
         for path in paths:
             stamp = get_stamp(path)
-            tail = _hash_tail(path, stamp[1]) if use == NAMED and is_file(stamp) else None
+            tail = _hash_tail(path, stamp[1]) if use in (NAMED, RESULT) and is_file(stamp) else None
             lines.append([path, writer, use, stamp, tail])
         append_lines(self._locate(attempt), lines)
 
@@ -332,19 +311,16 @@ class WriteLog:
         else:
             _append(self._locate(attempt), f'\n[{_quote(path)}, {_quote(writer)}, "{use}", null, null]')
 
-    def mark_inputs(self, attempt: str, writer: str, paths: Iterable[str], mark: str) -> None:
-        """Record that some paths from `note` are inputs that are `DECLARED`, `CACHED`, or only `READ` by the code."""
-        append_lines(self._locate(attempt), ([path, writer, mark, None, None] for path in paths))
-
-    def note_patterns(self, attempt: str, writer: str, patterns: Iterable[str]) -> None:
+    def note_patterns(self, attempt: str, writer: str, patterns: Iterable[str], *, is_guess: bool = False) -> None:
         """Record that an attempt may from now on write the files of some absolute glob patterns or directories."""
         start_ns = time.time_ns() - _CLOCK_SLACK_NS
-        append_lines(self._locate(attempt), ([pattern, writer, PATTERN, start_ns, None] for pattern in patterns))
+        append_lines(self._locate(attempt), ([pattern, writer, PATTERN, start_ns, is_guess] for pattern in patterns))
 
     def list_periods(self, attempt: str) -> list[Period]:
         """Return what `note_patterns` has recorded for an attempt that is not closed, as if it ended now."""
         lines = read_lines(self._locate(attempt))
-        return [Period(line[0], line[3], time.time_ns(), attempt) for line in lines if line[2] == PATTERN]
+        end_ns = time.time_ns()
+        return [Period(line[0], line[3], end_ns, attempt, bool(line[4])) for line in lines if line[2] == PATTERN]
 
     def add(self, writes: Iterable[tuple[str, Write]]) -> None:
         """Record changes to paths."""
@@ -370,7 +346,8 @@ class WriteLog:
         for path, stamp in notes.before.items():
             if not is_file(stamp) or get_stamp(path) == stamp:
                 continue
-            if notes.find_author(path, lambda: writes) is not _Author.ATTEMPT and not writes.is_left_by_calls(path):
+            is_made = notes.uses[path] != READ and writes.is_made_by_calls(path, stamp)
+            if not (notes.is_result(path) or is_made or writes.is_left_by_calls(path)):
                 return path
         # The attempt may have been closed, while the scheduler has yet to learn that it has ended.
         edits = read_lines(os.path.join(self.directory, _EDITS_FILE))
@@ -388,25 +365,26 @@ class WriteLog:
             has_succeeded: Whether its result may be reused. Otherwise, an unclear change counts as somebody else's.
 
         Returns:
-            The paths that it has changed or returned, each with its use. An input that a cached function may have
-            replaced is `NAMED`: the log does not have that change, but the cache must watch the file. One to
-            which it may have added is `UNCLEAR`.
+            The paths that it has changed or returned, each with its use, or with `UNCLEAR`.
         """
         notes = _Notes(read_lines(self._locate(attempt)))
         before = notes.before
-        named = [path for path, use in notes.uses.items() if use == NAMED and not is_file(before[path])]
+        named = [path for path, use in notes.uses.items() if use in (NAMED, RESULT) and not is_file(before[path])]
         for path in (*_list_new_entries(named, before), *outputs):
             before.setdefault(path, None)
             notes.uses.setdefault(path, NAMED)
-        load_writes = cache(self.load)
+        changed = {path: after for path, stamp in before.items() if (after := get_stamp(path)) != stamp}
+        earlier = Writes({}) if all(map(notes.is_result, changed)) else self.load()
         writes = {}
         edits = {}
-        for path, stamp in before.items():
-            if (after := get_stamp(path)) == stamp:
+        for path, after in changed.items():
+            is_own = notes.is_result(path)
+            if not is_own and earlier.is_left_by_calls(path):  # Another call has written it meanwhile.
                 continue
-            author = notes.find_author(path, load_writes)
-            if author is _Author.ATTEMPT or (author is _Author.UNCLEAR and has_succeeded):
-                writes[path] = Write(writer, notes.find_use(path), after, attempt, author is _Author.UNCLEAR)
+            may_write = notes.uses[path] != READ
+            is_own = is_own or (may_write and earlier.is_made_by_calls(path, before[path]))
+            if is_own or (may_write and has_succeeded):
+                writes[path] = Write(writer, notes.find_use(path), after, attempt, is_unclear=not is_own)
             else:
                 edits[path] = after
         self.add(writes.items())
@@ -415,8 +393,7 @@ class WriteLog:
             append_lines(os.path.join(self.directory, _PERIODS_FILE), self.list_periods(attempt))
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))
-        uses = {path: NAMED for path in edits if not notes.is_only_read(path)}
-        uses |= {path: UNCLEAR if write.is_unclear else write.use for path, write in writes.items()}
+        uses = {path: UNCLEAR if write.is_unclear else write.use for path, write in writes.items()}
         return uses | dict.fromkeys(notes.returned, RETURNED)
 
     def load(self) -> Writes:

@@ -194,6 +194,7 @@ class CallBuilder:
             "after": [need.name for need in after if need.kind != "workflow" and need.outputs is None][:MAX_EDGES],
             "may_reuse": not call.follows_new_work,
             "lost_file": self._host.find_lost_file(call),
+            "changed_input": self._host.find_changed_input(call),
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
             "values": values,
         }

@@ -69,11 +69,7 @@ class CallState:
         self._add_fingerprint(call, options, producers)
         if self._fingerprints and call.roots is not None and not options.get("worker"):
             call.path_names = self._fingerprints.paths.list_for_call(
-                call.roots,
-                call.request.subject.function,
-                values,
-                is_cached=bool(options.get("cache")),
-                group=call.group,
+                call.roots, call.request.subject.function, values, group=call.group
             )
         if self._named_environment and "fingerprint" in call.fields:
             text = json.dumps([call.fields["fingerprint"], self._named_environment])

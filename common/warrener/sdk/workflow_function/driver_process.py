@@ -311,6 +311,10 @@ class DriverProcess:
         assert self._effects is not None
         return self._effects.find_undone_file(call.signature)
 
+    def find_changed_input(self, call: Call) -> str:
+        assert self._effects is not None
+        return self._effects.find_changed_input(call.signature)
+
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         fingerprints = self._catalog["fingerprints"]
         plain = inspect.unwrap(task.function)

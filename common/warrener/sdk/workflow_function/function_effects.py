@@ -78,6 +78,7 @@ class FunctionEffects(EffectWatcher):
         self._has_effects = False
         self._undone: dict[str, str] = {}
         """The calls of earlier runs whose files are gone, each with one of these files."""
+        self._changed_inputs: dict[str, str] = {}
         self._must_look_for_undone = self._is_linked
         self._intact_at_spawn: set[str] | None = None
         """The files that were as calls had left them when the function of a linked run started its first program."""
@@ -144,13 +145,21 @@ class FunctionEffects(EffectWatcher):
 
     def find_undone_file(self, signature: str) -> str:
         """Return a file whose loss means that a call must not take its result from an earlier run, or nothing."""
+        self._look_for_undone()
+        return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
+
+    def find_changed_input(self, signature: str) -> str:
+        """Return a file that a call has read on a long-running worker, and that has changed since, or nothing."""
+        self._look_for_undone()
+        return self._describe(self._changed_inputs.get(signature, ""))
+
+    def _look_for_undone(self) -> None:
         if self._must_look_for_undone:
             self._must_look_for_undone = False
             with unwatched():
                 writes = self._load()
-                self._undone.update(self._write_log.find_outdated_readers(writes) if self._write_log else {})
+                self._changed_inputs.update(self._write_log.find_outdated_readers(writes) if self._write_log else {})
                 self._undone.update(writes.find_undone_calls(self._intact_at_spawn or ()))
-        return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
 
     def _handle(self, path: str, use: str) -> None:
         if not self._is_users_doing():

@@ -41,3 +41,6 @@ class Host(ValueHost, Protocol):
 
     def find_lost_file(self, call: Call) -> str:
         """Return a file that the same call has written in an earlier run, and that is no longer as it was, if any."""
+
+    def find_changed_input(self, call: Call) -> str:
+        """Return a file that the same call has read on a long-running worker, and that has changed since, if any."""

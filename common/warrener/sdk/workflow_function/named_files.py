@@ -5,13 +5,11 @@ patterns by their use:
 
     read      inputs
     pass      inputs, unless the call's previous execution has written them; only a cached call has this entry
+    watch     the same for any other call, which need not list them beforehand: only its rerun looks for changes
     write     no inputs; the write log records what the call does to them
     update    the same, for databases
 
 One that ends with `/` may be a directory. What may come from a password is listed only if it exists as a file.
-
-A cached call gets every file that it may read, because a stale result is worse than a wasted one. Any other call gets
-only those that it certainly reads: it would be repeated in a rerun, with its side effects, if one of them has changed.
 """
 
 from __future__ import annotations
@@ -30,6 +28,7 @@ from warrener.sdk.watching.path_marks import (
     READ,
     UNKNOWN,
     UPDATE,
+    WATCH,
     WRITE,
 )
 from warrener.sdk.workflow_function.path_names import FILE_NAME, PathName
@@ -54,7 +53,9 @@ def find_named_files(
         is_cached: Whether the call's result is cached.
     """
     templates = [one for one in declared if "{" in one]
-    found: dict[str, set[str]] = {READ: set(), PASS: set(), WRITE: set(), UPDATE: set()}
+    possible = PASS if is_cached else WATCH
+    entries = {PASS: [possible], MENTION: [possible], UPDATE: [READ if is_cached else WATCH, UPDATE]}
+    found: dict[str, set[str]] = {READ: set(), possible: set(), WRITE: set(), UPDATE: set()}
     with unwatched():
         for name in _place_unknown_starts([*names]):
             pattern = _to_pattern(name.text, directory)
@@ -62,17 +63,11 @@ def find_named_files(
             if not pattern or pattern in packaged or (is_guess and any(fnmatchcase(one, pattern) for one in templates)):
                 continue
             if listed := _check_on_disk(pattern, name, directory):
-                for use in _list_uses(name.use, is_cached=is_cached):
-                    found[use].add(listed if use in (READ, PASS) else listed.rstrip("/"))
-    found[PASS] = {one for one in found[PASS] - found[READ] if one.rstrip("/") not in found[WRITE]}
-    return {use: _shorten(paths) for use, paths in found.items() if paths or (use == PASS and is_cached)}
-
-
-def _list_uses(use: str, *, is_cached: bool) -> list[str]:
-    """Return the entries of `files` that get a path with some use."""
-    if is_cached:
-        return {UPDATE: [READ, UPDATE], MENTION: [PASS]}.get(use, [use])
-    return {PASS: [WRITE], MENTION: []}.get(use, [use])
+                uses = [WATCH] if is_guess and not is_cached else entries.get(name.use, [name.use])
+                for use in uses:
+                    found[use].add(listed if use in (READ, possible) else listed.rstrip("/"))
+    found[possible] = {one for one in found[possible] - found[READ] if one.rstrip("/") not in found[WRITE]}
+    return {use: _shorten(paths) for use, paths in found.items() if paths or use == PASS}
 
 
 def _place_unknown_starts(names: list[PathName]) -> Iterator[PathName]:

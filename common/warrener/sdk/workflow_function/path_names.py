@@ -82,7 +82,7 @@ class PathNames:
         self._shared: tuple[object, frozenset[PathName]] = (None, frozenset())
 
     def list_for_call(
-        self, roots: frozenset[int], function: Any, arguments: Mapping[str, Any], *, is_cached: bool, group: str = ""
+        self, roots: frozenset[int], function: Any, arguments: Mapping[str, Any], *, group: str = ""
     ) -> frozenset[PathName]:
         """Return the possible paths of a call. Those of one `group` are made together, and so have equal variables."""
         function = unwrap(function)
@@ -91,12 +91,12 @@ class PathNames:
         if (roots, name) not in self._by_call:
             self._by_call[roots, name] = self._split_patterns(roots, name)
         shared, own = self._by_call[roots, name]
-        key = roots, name, is_cached, group
+        key = roots, name, group
         if not group or self._shared[0] != key:
-            found = {*self._fill_all(shared, {}, is_cached=is_cached)}
-            found.update(_iter_code_names(function) if is_cached and module not in self._graph.names else ())
+            found = {*self._fill_all(shared, {})}
+            found.update(_iter_code_names(function) if module not in self._graph.names else ())
             self._shared = key, frozenset(found)
-        names = self._shared[1].union(self._fill_all(own, arguments, is_cached=is_cached))
+        names = self._shared[1].union(self._fill_all(own, arguments))
         if any(name.text.startswith((UNKNOWN, f"./{UNKNOWN}")) for name in names):  # An argument may be its directory.
             names |= {PathName(text, "", is_private=True) for text in _iter_texts(arguments)}
         return names
@@ -113,14 +113,8 @@ class PathNames:
         }
         return [one for one, is_own in found if not is_own], [one for one, is_own in found if is_own]
 
-    def _fill_all(
-        self, patterns: Iterable[tuple[str, str]], arguments: Mapping[str, Any], *, is_cached: bool
-    ) -> Iterator[PathName]:
-        for use, pattern in patterns:
-            for name in self._fill(pattern, use, arguments) if is_cached or use != MENTION else ():
-                if name.use == PASS and name.may_be_directory and not is_cached:
-                    continue  # All files in it would count as possibly written by the call.
-                yield from [name] if is_cached or name.use in (WRITE, PASS) or UNKNOWN not in name.text else ()
+    def _fill_all(self, patterns: Iterable[tuple[str, str]], arguments: Mapping[str, Any]) -> Iterator[PathName]:
+        return (name for use, pattern in patterns for name in self._fill(pattern, use, arguments))
 
     def _fill(self, pattern: str, use: str, arguments: Mapping[str, Any]) -> list[PathName]:
         """Return the possible paths in a pattern, and in the values in it that are no texts."""

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from warrener.config.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
-from warrener.messages.files import InputQuery, parse_task_files
+from warrener.messages.files import InputDigests, InputQuery, parse_task_files
 from warrener.model.ids import AttemptRef
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import get_job_queue
@@ -28,6 +28,7 @@ from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import WORK_STATES, TaskRow
+from warrener_services.control_plane.runs.recorded_inputs import load_record_flags
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.tasks import render_task_spec
@@ -35,6 +36,7 @@ from warrener_services.gateway.runs.command_variables import list_unknown_variab
 from warrener_services.gateway.storage.site_files import NoWorkerError, SiteFileClient
 
 _MAX_NAMED_CHANGES = 3
+_MAX_EARLY_CHECKS = 500
 _STARTED_STATES = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, TaskState.DEFERRED)
 
 
@@ -68,28 +70,15 @@ async def describe_changed_inputs(
         supplied = await server.wait_for_env(env_id) if env_id and env_id != run.env_id else server.find_env(env_id)
         if unknown := list_unknown_variables(run, supplied):
             return f"the value of {format_list([f'${name}' for name in unknown])} from its command is no longer known"
-    queues = sorted({check.task_queue for check in checks if check.task_queue})
-    local = get_job_queue(None)
-    fallback = local if local in queues or gateway.local_server or not queues else queues[0]
-    groups: dict[str, list[_Check]] = defaultdict(list)
-    for check in checks:
-        groups[check.task_queue or fallback].append(check)
-    client = SiteFileClient(gateway, run.project, env_id)
     changes = defaultdict[str, list[_Check]](list)
-    for task_queue, group in groups.items():
-        try:
-            queries = [check.query.model_copy(update={"chain": run.first_run or run.id}) for check in group]
-            answers = await client.query_inputs(queries, task_queue, run)
-        except NoWorkerError as error:
-            raise _build_error(run, group[0], str(error)) from error
-        for check, answer in zip(group, answers, strict=True):
-            if answer.problem:
-                raise _build_error(run, check, answer.problem)
-            if answer.change and "source" in check.query.job and await gateway.read(partial(_is_selection, run)):
-                advice = "ask for the files again with `warrener run`"
-                raise ConflictError(f"{answer.change}, so the files of run {run.id} may need other items now; {advice}")
-            if answer.change:
-                changes[answer.change].append(check)
+    for check, answer in await _run_checks(gateway, run, checks, env_id):
+        if answer.problem:
+            raise _build_error(run, check, answer.problem)
+        if answer.change and "source" in check.query.job and await gateway.read(partial(_is_selection, run)):
+            advice = "ask for the files again with `warrener run`"
+            raise ConflictError(f"{answer.change}, so the files of run {run.id} may need other items now; {advice}")
+        if answer.change:
+            changes[answer.change].append(check)
     named = [
         f"{change} (read by {found[0].name}{f' and {len(found) - 1:,} more' if found[1:] else ''})"
         for change, found in [*changes.items()][:_MAX_NAMED_CHANGES]
@@ -98,8 +87,52 @@ async def describe_changed_inputs(
     return "; ".join(named + more)
 
 
+async def find_doubts(gateway: GatewayContext, run: RunRow, work: Sequence[TaskRow]) -> dict[str, list[str]]:
+    """Return the changes that may have outdated the uncached `work` of a finished chain, each with the task names.
+
+    The linked run checks every task itself, so this skips what would take long, or what no worker can answer now.
+    """
+
+    def list_checks(tx: Transaction) -> list[_Check]:
+        jobs = [row for row in work if row.kind == TaskKind.JOB and parse_task_files(row.files).input_digest]
+        checks = []
+        for row in jobs[:_MAX_EARLY_CHECKS]:
+            if check := _build_check(tx, row, row.n, row.history_name if row.is_for_item else row.name):
+                fields = {"is_uncached": True, **load_record_flags(tx, row)}
+                checks.append(check._replace(query=check.query.model_copy(update=fields)))
+        return checks
+
+    doubts = defaultdict[str, list[str]](list)
+    with suppress(ConflictError):
+        for check, answer in await _run_checks(gateway, run, await gateway.read(list_checks), run.env_id):
+            if answer.doubt and check.name not in doubts[answer.doubt]:
+                doubts[answer.doubt].append(check.name)
+    return doubts
+
+
+async def _run_checks(
+    gateway: GatewayContext, run: RunRow, checks: Sequence[_Check], env_id: str | None
+) -> list[tuple[_Check, InputDigests]]:
+    """Return each check with its answer. Raise `ConflictError` if no worker responds."""
+    queues = sorted({check.task_queue for check in checks if check.task_queue})
+    local = get_job_queue(None)
+    fallback = local if local in queues or gateway.local_server or not queues else queues[0]
+    groups: dict[str, list[_Check]] = defaultdict(list)
+    for check in checks:
+        groups[check.task_queue or fallback].append(check)
+    client = SiteFileClient(gateway, run.project, env_id)
+    answered = list[tuple[_Check, InputDigests]]()
+    for task_queue, group in groups.items():
+        queries = [check.query.model_copy(update={"chain": run.first_run or run.id}) for check in group]
+        try:
+            answered += zip(group, await client.query_inputs(queries, task_queue, run), strict=True)
+        except NoWorkerError as error:
+            raise _build_error(run, group[0], str(error)) from error
+    return answered
+
+
 def describe_unclear_change(tx: Transaction, run: RunRow) -> str:
-    """Name an input to which either a succeeded call of this very run or a person has added, or return nothing."""
+    """Name an input that either a succeeded call of this very run or a person has changed, or return nothing."""
     for row in tx.tasks.list_by_run(run.id):
         if row.attempt and row.state is TaskState.SUCCEEDED and (path := parse_task_files(row.files).unclear_input):
             return f"{path} changed while {row.name} was using it"
@@ -172,22 +205,31 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
             yield from (_Check(name, "", query) for query in _build_sensor_queries(n, users))
         if row.for_each and row.state in _STARTED_STATES and n in readers:
             row = readers[n]
-        files = parse_task_files(row.files)
-        is_job = row.kind == TaskKind.JOB
-        recorded = files if row.state is TaskState.SUCCEEDED and files.input_digest else None
-        time = row.finished_at if recorded else row.dispatched_at if is_job and row.state in WORK_STATES else None
-        if time is None:
-            continue
-        with suppress(TaskFailedError):  # An upstream task has run again on its own, and has failed.
-            query = InputQuery(
-                n=n,
-                job=render_task_spec(tx, row),
-                is_fast=row.spec.has_fast_inputs,
-                time_s=time.timestamp(),
-                recorded=recorded,
-                attempt="" if recorded else AttemptRef(run.id, row.n, row.attempt).file_name,
-            )
-            yield _Check(name, row.task_queue if is_job else "", query)
+        if check := _build_check(tx, row, n, name):
+            yield check
+
+
+def _build_check(tx: Transaction, row: TaskRow, n: int, name: str) -> _Check | None:
+    """Return the check for a task that has succeeded or is running, if it has read any files."""
+    files = parse_task_files(row.files)
+    is_job = row.kind == TaskKind.JOB
+    recorded = files if row.state is TaskState.SUCCEEDED and files.input_digest else None
+    time = row.finished_at if recorded else row.dispatched_at if is_job and row.state in WORK_STATES else None
+    if time is None:
+        return None
+    try:
+        job = render_task_spec(tx, row)
+    except TaskFailedError:  # An upstream task has run again on its own, and has failed.
+        return None
+    query = InputQuery(
+        n=n,
+        job=job,
+        is_fast=row.spec.has_fast_inputs,
+        time_s=time.timestamp(),
+        recorded=recorded,
+        attempt="" if recorded else AttemptRef(row.run, row.n, row.attempt).file_name,
+    )
+    return _Check(name, row.task_queue if is_job else "", query)
 
 
 def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:

@@ -187,12 +187,15 @@ async def _validate_linked_run(
     params = {name: value for name, value in continuation.params.items() if name not in dropped}
     annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
     tags = [annotation.text for annotation in annotations if annotation.n]
+    if not is_same_work:  # A command that resumes its run after an upgrade has its work in its key.
+        key = request.key or ""
+        tags = [tag for tag in tags if not tag.startswith(WORK_TAG_PREFIX) or tag.removeprefix(WORK_TAG_PREFIX) in key]
     fields: dict[str, Json] = {
         "key": request.key,
         "max_parallel": request.max_parallel or old.max_parallel,
         "force": is_same_work and bool(old.force),
         "check_inputs": bool(old.check_inputs),
-        "tags": [tag for tag in tags if is_same_work or not tag.startswith(WORK_TAG_PREFIX)],
+        "tags": tags,
         "note": "".join(annotation.text for annotation in annotations if not annotation.n),
     }
     submission = await validate_like_run(gateway, old, definition, params, **fields)

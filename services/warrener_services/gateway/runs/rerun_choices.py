@@ -2,7 +2,8 @@
 
     cause                                                 choices
     a cleanup has run after uncached work                 keep-work, repeat-work
-    a call or a person has added to the call's input      keep-work, repeat-work
+    a call or a person has changed the call's input       keep-work, repeat-work
+    uncached work has new software or undeclared files    keep-work, repeat-work
     a file of `config` or `--params` has been edited      old-config, new-config
     a variable that the tasks use is no longer known      supply it, without-variables
 
@@ -22,7 +23,8 @@ from typing import NamedTuple
 from warrener.api.runs import RerunRequest
 from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError, InvalidWorkflowError
 from warrener.formats.json_utils import Json
-from warrener.model.run_states import RerunChoice, RerunMode
+from warrener.model.package_changes import describe_package_change
+from warrener.model.run_states import RerunChoice, RerunMode, RunState
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import HELPER_ROLES, TaskFlag, TaskRole, TaskState
 from warrener.workflows.configuration_files import (
@@ -36,6 +38,7 @@ from warrener.workflows.configuration_files import (
 )
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
 from warrener.workflows.spec.value_types import add_value_types
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.cleanups import list_cleanup_calls, list_cleanup_tasks
@@ -44,10 +47,11 @@ from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
-from warrener_services.gateway.runs.changed_inputs import describe_unclear_change
+from warrener_services.gateway.runs.changed_inputs import describe_unclear_change, find_doubts
 from warrener_services.gateway.runs.command_variables import list_unknown_variables
 
 _SELECTING_MODES = (RerunMode.FROM, RerunMode.ONLY)
+_MAX_NAMED_CAUSES = 5
 _OPPOSITES = (
     (RerunChoice.KEEP_WORK, RerunChoice.REPEAT_WORK),
     (RerunChoice.OLD_CONFIG, RerunChoice.NEW_CONFIG),
@@ -114,21 +118,27 @@ async def decide_continuation(
     definition, params, has_new_config = await _decide_configuration(gateway, request, definition)
     if needs_new_config and not has_new_config:
         return None
-    repeats_work = await _decide_work(gateway, request, mode)
+    repeats_work = await _decide_work(gateway, request, mode, definition)
     return Continuation(definition, params, has_new_config, repeats_work, await _decide_variables(gateway, request))
 
 
 # ── Finished work ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def _decide_work(gateway: GatewayContext, request: _Request, mode: RerunMode | None) -> bool | None:
+async def _decide_work(
+    gateway: GatewayContext, request: _Request, mode: RerunMode | None, definition: Mapping[str, Json]
+) -> bool | None:
     if RerunChoice.REPEAT_WORK in request.fields.choose:
         if mode in _SELECTING_MODES:
             raise ConflictError(f"repeat-work cannot be combined with --{mode}, which keeps the work of other tasks")
         return True
-    if mode in _SELECTING_MODES or RerunChoice.KEEP_WORK in request.fields.choose:
+    if RerunChoice.KEEP_WORK in request.fields.choose:
         return False
-    if not (cause := await gateway.read(lambda tx: _describe_doubtful_work(tx, request.old))):
+    if mode in _SELECTING_MODES:  # The linked run asks if a task that is not selected has a doubt.
+        return None
+    causes = await gateway.read(lambda tx: _list_doubtful_work(tx, request.old))
+    causes += await _list_doubtful_changes(gateway, request.old, definition)
+    if not (cause := "; and because ".join(causes[:_MAX_NAMED_CAUSES])):
         return None
     raise request.refuse(
         cause,
@@ -137,14 +147,43 @@ async def _decide_work(gateway: GatewayContext, request: _Request, mode: RerunMo
     )
 
 
-def _describe_doubtful_work(tx: Transaction, run: RunRow) -> str:
-    """Say why the finished work of a run may or may not still hold, or return nothing."""
+def _list_doubtful_work(tx: Transaction, run: RunRow) -> list[str]:
+    """Say which events during a run may or may not have outdated its finished work."""
+    causes = []
     cleanups, work = _find_endangered_work(tx, run)
     if work:
         subject = f"cleanups {format_list(cleanups)} have" if cleanups[1:] else f"cleanup {cleanups[0]} has"
-        return f"the {subject} run after {format_list(work)}, and may have undone that work"
-    change = describe_unclear_change(tx, run)
-    return change and f"{change}; its result is outdated unless it has made that change itself"
+        causes.append(f"the {subject} run after {format_list(work)}, and may have undone that work")
+    if change := describe_unclear_change(tx, run):
+        causes.append(f"{change}; its result is outdated unless it has made that change itself")
+    return causes
+
+
+async def _list_doubtful_changes(gateway: GatewayContext, run: RunRow, definition: Mapping[str, Json]) -> list[str]:
+    """Say which changes since a run may or may not have outdated its finished uncached work."""
+
+    def load(tx: Transaction) -> tuple[list[TaskRow], dict[str, list[str]]]:
+        work = [*filter(_is_uncached_work, _iter_results(tx, [*reversed(tx.runs.list_chain(run))]))]
+        doubts = dict[str, list[str]]()
+        for row in tx.tasks.list_by_run(run.id):
+            if row.wait_state.undecided:
+                doubts.setdefault(row.wait_state.input_doubt, []).append(row.name)
+        return work, doubts
+
+    work, doubts = await gateway.read(load)
+    if work and not doubts:
+        text = await gateway.read(lambda tx: tx.runs.require_definition(run.digest))
+        earlier = _get_locked_versions(await asyncio.to_thread(json.loads, text))
+        calls = [row.name for row in work if row.kind == TaskKind.JOB and "function" in row.spec.body]
+        if calls and (change := describe_package_change(earlier, _get_locked_versions(definition))):
+            doubts[change] = calls
+    doubts = doubts or await find_doubts(gateway, run, work)
+    return [f"{doubt} since {format_list(names)} finished" for doubt, names in doubts.items()]
+
+
+def _get_locked_versions(definition: Mapping[str, Json]) -> dict[str, str]:
+    versions: dict[str, str] = (definition.get(PROJECT_ENVIRONMENT_FIELD) or {}).get("locked_versions", {})
+    return versions
 
 
 def _find_endangered_work(tx: Transaction, run: RunRow) -> tuple[list[str], list[str]]:
@@ -193,11 +232,14 @@ def _iter_results(tx: Transaction, chain: Sequence[RunRow]) -> Iterator[TaskRow]
     seen = set[str]()
     for member in chain:
         rows = tx.tasks.list_by_run(member.id)
-        for row in rows:
+        undecided = tx.tasks.load([row.wait_state.undecided for row in rows if row.wait_state.undecided])
+        for row in (*rows, *undecided.values()):
             if row.has_executed and row.name not in seen:
                 seen.add(row.name)
                 yield row
-        if member.repeats_work or any(row.attempt for row in rows if row.policy.is_dynamic):
+        calls = [row for row in rows if row.policy.is_dynamic and row.attempt]
+        cleanups = _find_cleanups(tx, member) if calls and member.state != RunState.SUCCEEDED else {}
+        if member.repeats_work or any(row.n not in cleanups for row in calls):
             return
 
 

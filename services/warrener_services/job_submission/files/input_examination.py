@@ -75,6 +75,7 @@ from warrener_services.job_submission.files.local_host import LocalJobHost
 from warrener_services.job_submission.files.replaced_directories import check_replaced_directories
 from warrener_services.job_submission.inputs.absent_files import digest_absent_files, load_absent_files
 from warrener_services.job_submission.inputs.changed_inputs import ChangeFinder
+from warrener_services.job_submission.inputs.differences import ChainFiles, Difference, compare_uncached
 from warrener_services.job_submission.inputs.input_traces import (
     InputTrace,
     RepeatedTrace,
@@ -87,6 +88,7 @@ from warrener_services.job_submission.inputs.named_variables import list_command
 from warrener_services.job_submission.inputs.notebook_code import identify_notebook
 from warrener_services.job_submission.inputs.package_history import PackageHistory
 from warrener_services.job_submission.inputs.revised_jobs import drop_wider_inputs, is_revised
+from warrener_services.job_submission.inputs.undeclared_reads import ObservedFiles
 from warrener_services.job_submission.project.old_outputs import (
     check_named_inputs,
     check_stale_inputs,
@@ -139,6 +141,8 @@ class ResolvedInputs(NamedTuple):
     parts: dict[str, str]
     digest: str
     trace: str
+    values_digest: str
+    """See `TaskFiles.values_digest`."""
 
     def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
         digest = self.digest if digest is None else digest
@@ -168,7 +172,7 @@ class _Batch:
         self.manifests: dict[str, Manifest] = {}
         self.web_versions: dict[str, str] = {}
         self.notebook_digests: dict[str, str] = {}
-        self.writes: dict[str, Writes] = {}
+        self.chains: dict[str | None, ChainFiles] = {}
         """The journals that have been read, by the first run of their chains."""
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
         self.versions: SourceVersions | None = None
@@ -439,20 +443,21 @@ class InputExaminer:
             now = await self._resolve(batch, selected, report_wait)
             if query.time_s is None or query.recorded is None:
                 return now.to_answer(query.n)
-            change = await self._find_change(batch, query, query.time_s, now)
+            change, doubt = await self._find_difference(batch, query, query.time_s, now)
             is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
             digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
             outputs = await self._discount_own_changes(batch, query, selected)
             fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs, "trace": ""}
-            return now.to_answer(query.n, digest).model_copy(update=fields)
+            return now.to_answer(query.n, digest).model_copy(update=fields | {"doubt": doubt[:_MAX_PROBLEM_LENGTH]})
         assert query.time_s is not None
+        doubt = ""
         try:
-            change = await self._find_change(batch, query, query.time_s)
+            change, doubt = await self._find_difference(batch, query, query.time_s)
         except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
             if error.cause not in (FailureCause.ERROR, FailureCause.REJECTED):
                 raise
             change = str(error)
-        return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
+        return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH], doubt=doubt[:_MAX_PROBLEM_LENGTH])
 
     async def _answer_without_reading(
         self, batch: _Batch, query: InputQuery, report_wait: WaitReporter
@@ -528,23 +533,24 @@ class InputExaminer:
         assert recorded is not None
         if selected.project_dir is None or recorded.matches_project(selected.project_outputs):
             return selected.project_outputs
-        writes = await self._load_writes(batch, query)
+        writes = (await self._load_chain(batch, query)).writes
         is_intact = await run_in_thread(
             self._files.writes.has_only_own_changes, selected.spec, selected.project_dir, writes, query.time_s or 0.0
         )
         return (recorded.left or recorded.output_digest) if is_intact else selected.project_outputs
 
-    async def _load_writes(self, batch: _Batch, query: InputQuery) -> Writes:
-        if query.chain is None:
-            return Writes({})
-        if query.chain not in batch.writes:
-            writes = await run_in_thread(self._files.writes.open_write_log(query.chain).load)
-            batch.writes[query.chain] = writes.without_results_of(batch.dispatch.run) if query.is_linked else writes
-        return batch.writes[query.chain]
+    async def _load_chain(self, batch: _Batch, query: InputQuery) -> ChainFiles:
+        if query.chain not in batch.chains:
+            all_writes = Writes({})
+            if query.chain is not None:
+                all_writes = await run_in_thread(self._files.writes.open_write_log(query.chain).load)
+            writes = all_writes.without_results_of(batch.dispatch.run) if query.is_linked else all_writes
+            batch.chains[query.chain] = ChainFiles(writes, all_writes, ObservedFiles(batch.reader, writes))
+        return batch.chains[query.chain]
 
-    async def _find_change(
+    async def _find_difference(
         self, batch: _Batch, query: InputQuery, time_s: float, now: ResolvedInputs | None = None
-    ) -> str:
+    ) -> Difference:
         """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
         recorded = query.recorded
         if recorded is not None and (sources := list_sources(query.job)):
@@ -552,14 +558,14 @@ class InputExaminer:
             digest = await hash_sources(query.job, batch.reader, self._files.url_inputs.get_transfer, list_remote)
             is_glob = "pattern" in query.job.get("source", ())
             subject = f"the list of the files that match {sources[0]}" if is_glob else " or ".join(sources)
-            return "" if digest == recorded.input_digest else f"{subject} changed"
+            return Difference("" if digest == recorded.input_digest else f"{subject} changed")
         spec = JobSpec.model_validate(query.job)
         is_in_project = await run_in_thread(self._files.get_project_dir, spec) is not None
-        writes = await self._load_writes(batch, query)
+        chain = await self._load_chain(batch, query)
         changes = ChangeFinder(
             spec,
             time_s,
-            writes,
+            chain.writes,
             is_in_project=is_in_project,
             is_local=self._files.host.is_local,
             has_write_log=query.chain is not None and not query.lacks_script_files,
@@ -570,30 +576,38 @@ class InputExaminer:
                 log = self._files.writes.open_write_log(query.chain)
                 change = await run_in_thread(changes.find_edited_input, log, query.attempt)
             upload = None if is_in_project else await batch.files.load_upload(spec.code)
-            return change or await run_in_thread(changes.find_newer_source, self._files.access, upload)
+            return Difference(change or await run_in_thread(changes.find_newer_source, self._files.access, upload))
         manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
         if recorded.inputs and not manifests:
-            return "" if now and now.digest == recorded.input_digest else "the list of its inputs is no longer stored"
+            is_same = now and now.digest == recorded.input_digest
+            return Difference("" if is_same else "the list of its inputs is no longer stored")
         entries = [*manifests.get(recorded.inputs, ())]
-        read = [entry for entry in entries if entry.is_observed]
-        if read and (change := await run_in_thread(changes.find_edited_read, read, batch.reader)):
-            return change
+        doubt = ""
+        if observed := [entry for entry in entries if entry.is_observed]:
+            names = await run_in_thread(list, chain.observed.iter_changed(observed, spec.directory or "/", time_s))
+            for name in names:
+                if not query.is_uncached or chain.is_remade(spec.directory, name):
+                    return Difference(f"{name} changed")
+            doubt = f"{names[0]} changed" if names else ""
         before = changes.by_name(entry for entry in entries if not entry.is_observed)
         upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
         if now is None:
             await batch.load((), [spec.code])
             selected = await run_in_thread(self._select, batch, spec, query, upstream)
             now = await self._resolve(batch, selected, lambda _: None)
-        return await run_in_thread(self._compare_with_record, query, changes, before, now)
+        found = await run_in_thread(self._compare_with_record, query, chain, changes, before, now)
+        return found if found.change else Difference(doubt=found.doubt or doubt)
 
     def _compare_with_record(
-        self, query: InputQuery, changes: ChangeFinder, before: Mapping[str, Entry], now: ResolvedInputs
-    ) -> str:
+        self, query: InputQuery, chain: ChainFiles, changes: ChangeFinder, before: Mapping[str, Entry],
+        now: ResolvedInputs,
+    ) -> Difference:  # fmt: skip
         """Say how the inputs of a succeeded job differ from those with which it ran, if so. This blocks."""
         assert query.recorded is not None
         recorded = query.recorded
         spec = now.selected.spec
-        old, new = changes.compare(before, changes.by_name(now.entries), now.parts)
+        present = changes.by_name(now.entries)
+        old, new = changes.compare(before, present, now.parts)
         if query.lacks_script_files:
             named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
             added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)
@@ -602,13 +616,23 @@ class InputExaminer:
             new = changes.keep_selection(old, new)
             old, new = (drop_wider_inputs(spec, now.selected.inputs, parts) for parts in (old, new))
             if spec.notebook is not None and old == new:  # The digest of its code has another form now.
-                return ""
+                return Difference()
         # The digests from database format 1 (version 0.2) do not cover the packages.
         without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]
         is_same = recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages)))
         if is_same or recorded.input_digest in self._list_digests_before_upgrade(new):
-            return ""
-        return describe_file_change(old, new) or "a program, package, variable or object that it uses changed"
+            return Difference()
+        # Version 0.4 has not recorded the values, so a change to them cannot be told from one to the software.
+        has_new_values = recorded.values_digest != now.values_digest and not query.has_narrow_inputs
+        if not query.is_uncached or has_new_values:
+            others = "a program, package, variable or object that it uses changed"
+            return Difference(describe_file_change(old, new) or others)
+
+        def is_certain(name: str) -> bool:
+            entry = present.get(name) or before[name]
+            return changes.is_declared(name, entry, now.selected.inputs.code) or chain.is_remade(spec.directory, name)
+
+        return compare_uncached(old, new, is_certain, is_function=spec.function is not None)
 
     def _select(
         self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
@@ -740,15 +764,18 @@ class InputExaminer:
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in drop_volatile(entries)}
         if spec.notebook is not None:
             parts |= await run_in_thread(identify_notebook, spec, entries, batch.files.local, batch.notebook_digests)
-        parts |= await self._files.url_inputs.list_versions(
+        values = await self._files.url_inputs.list_versions(
             spec, batch.files.local, report_wait, batch.dispatch, batch.web_versions
         )
+        values |= {name: value for name, value in software.items() if name.startswith("$")}
+        parts |= values
         if is_revised(spec, inputs, is_in_project=selected.project_dir is not None):
             parts[REVISION_PART] = "0.5"
         for pattern in inputs.listed if spec.outputs else ():
             parts[LISTED_PART + pattern] = await self._hash_listed(batch, selected, pattern)
         trace = self._record_trace(selected, found, software)
-        return ResolvedInputs(selected, entries, parts, _hash(sorted(parts.items())), trace)
+        values_digest = _hash(sorted(values.items())) if values else ""
+        return ResolvedInputs(selected, entries, parts, _hash(sorted(parts.items())), trace, values_digest)
 
     async def _hash_listed(self, batch: _Batch, selected: SelectedInputs, pattern: str) -> str:
         """Return a digest of the files that a script lists in place, without those that its workflow writes."""

@@ -99,6 +99,7 @@ class _Context(NamedTuple):
     input_digest: str
     warnings: list[str]
     origins: Sequence[Origin] = ()
+    values_digest: str = ""
 
 
 _CONTEXT = TypeAdapter(_Context)
@@ -235,7 +236,15 @@ class JobFiles(JobStorage):
             writable=[]
             if spec.outputs
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
-            context=json.dumps(_Context(manifest, resolved.digest, warnings, _find_origins(resolved))),
+            context=json.dumps(
+                _Context(
+                    manifest,
+                    resolved.digest,
+                    warnings,
+                    _find_origins(resolved),
+                    "" if dispatch.is_cached else resolved.values_digest,
+                )
+            ),
         )
 
     async def _fill(self, dispatch: Dispatch, plan: WorkspacePlan, files: RunFiles) -> None:
@@ -346,7 +355,7 @@ class JobFiles(JobStorage):
                 check_replaced_directories(spec, matched, await files.load(dispatch.layers), is_private=is_private)
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
         try:  # The context has been on the job's host, which is not trusted.
-            inputs, input_digest, warnings, origins = _CONTEXT.validate_json(collected.context)
+            inputs, input_digest, warnings, origins, values_digest = _CONTEXT.validate_json(collected.context)
             outputs = _add_notes(Manifest(entries), dispatch.task_name, spec, origins)
             digest = collected.output_manifest if len(outputs) == len(entries) else ""
             if digest and runners_result:
@@ -357,8 +366,11 @@ class JobFiles(JobStorage):
             output_digest = outputs.content_digest if entries else ""
             lines = "\n".join(written)
             assignment.files = _TASK_FILES.validate_python(
-                (digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec))
-            )
+                TaskFiles(
+                    digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec),
+                    values_digest=values_digest,
+                )
+            )  # fmt: skip
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
         if spec.temporary and any(entry.is_in_project for entry in entries):

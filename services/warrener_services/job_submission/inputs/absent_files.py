@@ -1,4 +1,4 @@
-"""Remembers the files of the project that a cached function has tried to open while they did not exist.
+"""Remembers the files that a cached function has opened, or has tried to open, although they were not its inputs.
 
 Such a file is an input of the call whenever it exists, so its appearance changes the cache key. The cache entry has a
 digest of the record. Without the record, which belongs to one site and may be cleaned up, the entry is no hit.
@@ -21,7 +21,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 
 
 def load_absent_files(site: SiteLayout, spec: JobSpec) -> list[str]:
-    """Return the paths that the executions of a call have failed to open, sorted. This blocks."""
+    """Return the paths that the executions of a call have tried to open, sorted. This blocks."""
     names: list[str] = []
     with suppress(FileNotFoundError), open_regular_file(_locate_record(site, spec)) as file:
         names = json.load(file)

@@ -12,18 +12,20 @@ to the job. This never applies to declared inputs, scripts, and the files of a p
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 
 from warrener.core.errors import TaskFailedError
-from warrener.core.shell_and_paths import is_url
+from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, FileView, drop_volatile
 from warrener.files.patterns import PathPatterns
+from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.sdk.watching.write_log import WriteLog, Writes
-from warrener.workflows.job_inputs import InputResolver, SourceReader
+from warrener.workflows.job_inputs import InputResolver, SourceReader, iter_argument_texts
 from warrener.workflows.spec.task_kinds import JobSpec
 
 
@@ -94,13 +96,16 @@ class ChangeFinder:
                 kept |= {name: old[name]} if name in old else {}
         return kept
 
-    def find_edited_read(self, entries: Iterable[Entry], reader: SourceReader) -> str:
-        """Name a file that a function was seen to read and that has another content now, or return nothing."""
-        for entry in entries:
-            now = reader.list_optional(entry.path, Path(self._spec.directory or "/", entry.path), is_fast=True)
-            if now and now[0].identity != entry.identity and not self._is_by_chain(entry):
-                return f"{entry.path} changed"
-        return ""
+    def is_declared(self, name: str, entry: Entry, code: Collection[str]) -> bool:
+        """Return whether a file is certainly meant to decide the job's result, unlike one that it merely names."""
+        if entry.task != NO_TASK or is_script(entry) or name in code or name == self._spec.notebook:
+            return True
+        return entry.path in self._declared or name in self._declared or name in self._arguments
+
+    @cached_property
+    def _arguments(self) -> PathPatterns:
+        texts = (text for text, _ in iter_argument_texts([*drop_hidden_arguments(self._spec.kwargs).values()]))
+        return PathPatterns(normalize_path(text).removeprefix(f"{self._spec.directory}/") for text in texts)
 
     def find_edited_input(self, log: WriteLog, attempt: str) -> str:
         """Name a file that somebody else has changed since a running job in the project got it, or return nothing."""

@@ -16,8 +16,7 @@ import marshal
 import os
 import secrets
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from importlib import resources
 from importlib.machinery import SourceFileLoader
@@ -60,7 +59,7 @@ from warrener.sdk.encoding import (
 from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.watching.path_marks import UPDATE
+from warrener.sdk.watching.path_marks import UPDATE, WATCH
 from warrener.sdk.watching.write_log import UNCLEAR
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.worker.executor import AssignedAttempt
@@ -70,6 +69,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.job_files import JobFiles
 from warrener_services.job_submission.inputs.pattern_matches import Matches
+from warrener_services.job_submission.inputs.undeclared_reads import list_observed
 from warrener_services.job_submission.inputs.url_inputs import replace_url_arguments
 from warrener_services.job_submission.kinds.preloading import list_preloaded_modules
 from warrener_services.job_submission.outcome import (
@@ -302,24 +302,25 @@ class FunctionJobs:
     async def record_used_files(
         self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles, written: Mapping[str, str]
     ) -> list[str]:
-        warnings = await self._check_used_files(assignment, spec, job, used)
+        warnings = await self._check_used_files(assignment, spec, job, used, written)
         if assignment.dispatch.is_cached:
-            await self._files.record_left(assignment, spec, written, used.absent)
+            opened = [name for name in used.read if "*" not in name and name not in used.written]
+            await self._files.record_left(assignment, spec, written, [*used.absent, *opened])
             outputs = PathPatterns(spec.outputs)
             databases = (name for name in get_named_files(spec.kwargs).get(UPDATE, ()) if name not in outputs)
             if changed := [name for name in databases if os.path.realpath(Path(job.directory, name)) in written]:  # noqa: ASYNC240
                 warnings.append(f"it will run again, because it changed {format_names(changed)}; add that to outputs")
-            if assignment.files and (unclear := [path for path, use in written.items() if use == UNCLEAR]):
-                name = unclear[0].removeprefix(f"{os.path.realpath(job.directory)}/")  # noqa: ASYNC240
-                assignment.files = assignment.files._replace(unclear_input=name[-MAX_KEY_FILE_NAME_CHARS:])
+        if assignment.files and (unclear := [path for path, use in written.items() if use == UNCLEAR]):
+            name = unclear[0].removeprefix(f"{os.path.realpath(job.directory)}/")  # noqa: ASYNC240
+            assignment.files = assignment.files._replace(unclear_input=name[-MAX_KEY_FILE_NAME_CHARS:])
+            if assignment.dispatch.is_cached:
                 assignment.is_uncacheable = True
-                warnings.append(
-                    f"not cached, because {name} changed while it ran; if that is its log, open it in Python"
-                )
+                advice = "if it writes that file, add it to outputs"
+                warnings.append(f"not cached, because {name} changed while it ran; {advice}")
         return warnings
 
     async def _check_used_files(
-        self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles
+        self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles, written: Collection[str]
     ) -> list[str]:
         """Record what a finished function has used besides its inputs, and return warnings for the user.
 
@@ -338,7 +339,8 @@ class FunctionJobs:
         if used.read and dispatch.is_cached:
             warnings.append(f"not cached, because it used {format_names(used.read)}; add that to inputs")
         assignment.is_uncacheable |= bool(used.read)
-        if assignment.files is None or not (used.read or (lacks_project and used.missed)):
+        named = get_named_files(spec.kwargs).get(WATCH, []) if project_dir else []
+        if assignment.files is None or not (used.read or named or (lacks_project and used.missed)):
             return warnings
         files = self._files.open(dispatch)
         digest = assignment.files.inputs
@@ -355,9 +357,13 @@ class FunctionJobs:
                 warnings.append(f"it looked for {format_names(unknown)}; if the project has that, add it to inputs")
             if project_dir is not None:
                 reader = SourceReader(self._files.access, files.local.digests)
-                read = await run_in_thread(_list_read_files, reader, project_dir, used)
-                _check_not_stale(read, await files.load(dispatch.layers) if read else FileView(), dispatch)
-                recorded = Manifest([*(entry._replace(is_in_project=True) for entry in read), *inputs])
+                seen = {*used.read}.difference(used.written)
+                read = await run_in_thread(_list_observed, reader, project_dir, {*seen, *named}, written, inputs)
+                if opened := [entry for entry in read if entry.path in seen and entry.kind == "file"]:
+                    _check_not_stale(opened, await files.load(dispatch.layers), dispatch)
+                if not read:
+                    return warnings
+                recorded = Manifest([*read, *inputs])
                 assignment.files = assignment.files._replace(inputs=await files.save(recorded, is_durable=False))
         return warnings
 
@@ -413,15 +419,12 @@ def _list_code(reader: SourceReader, directories: Mapping[str, Path]) -> list[En
     return [reader.add_digest(e) for name, root in roots.items() for e in reader.list_entries(name, root, root=root)]
 
 
-def _list_read_files(reader: SourceReader, directory: Path, used: UsedFiles) -> list[Entry]:
-    """Return the files that a function has read in place, apart from those that it has also written."""
-    entries: list[Entry] = []
-    for name in {*used.read}.difference(used.written):
-        with suppress(OSError, ValueError):
-            entries += (
-                reader.list_optional(name, directory / name, is_fast=True) if (directory / name).is_file() else ()
-            )
-    return entries
+def _list_observed(
+    reader: SourceReader, directory: Path, names: Iterable[str], written: Collection[str], inputs: Manifest
+) -> list[Entry]:
+    """Return what a function may have read in place, apart from its inputs and the real paths that it has written."""
+    unchanged = (name for name in names if os.path.realpath(directory / name) not in written)
+    return list_observed(reader, directory, (name for name in unchanged if name not in inputs.entries))
 
 
 def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispatch) -> None:

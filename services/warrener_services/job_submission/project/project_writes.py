@@ -28,14 +28,14 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import drop_encryption, get_named_files
-from warrener.sdk.watching.path_marks import PASS, READ, UPDATE, WRITE
+from warrener.sdk.watching.path_marks import PASS, UPDATE, WATCH, WRITE
 from warrener.sdk.watching.write_log import (
     APPENDED,
-    CACHED,
     CREATED,
-    DECLARED,
     NAMED,
+    READ,
     REPLACED,
+    RESULT,
     RETURNED,
     UNCLEAR,
     UPDATED,
@@ -67,50 +67,47 @@ class ProjectWrites:
 
     def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry]) -> None:
         """Note the inputs with which a job starts, and the other files that its code names."""
-        declared = PathPatterns(spec.inputs)
-        names = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
-        paths = [path for name in names for path in list_real_paths(directory / name)]
-        paths += _list_outputs(spec, directory)
         named = get_named_files(spec.kwargs)
-        written = (os.path.realpath(directory / name) for use in (PASS, WRITE, UPDATE) for name in named.get(use, ()))
+        declared = PathPatterns(spec.inputs)
+        given = [entry.path for entry in inputs if not is_script(entry) and entry.path not in declared]
+        paths = [path for name in given for path in list_real_paths(directory / name)]
+        attempt = dispatch.ref.file_name
+        writer = get_writer(dispatch)
+        results = [*_list_outputs(spec, directory), *filter(os.path.isfile, self.list_left(spec))]
         patterns = list[str]()
-        for path in written:
-            is_file = os.path.isfile(path) or not (os.path.isdir(path) or re.search(r"[*?[]", path))  # noqa: PTH112, PTH113
-            (paths if is_file else patterns).append(path)
-        paths += filter(os.path.isfile, self.list_left(spec))
-        marked = self._classify_inputs(dispatch, spec, directory, inputs) if spec.function else {}
-        paths += marked.get(DECLARED, ())
+        guesses = list[str]()
+        for use in (PASS, WATCH, WRITE, UPDATE):
+            for path in (os.path.realpath(directory / name) for name in named.get(use, ())):
+                if not os.path.isfile(path) and (os.path.isdir(path) or re.search(r"[*?[]", path)):  # noqa: PTH112, PTH113
+                    (guesses if use == WATCH else patterns).append(path)
+                else:
+                    (results if use in (WRITE, UPDATE) else paths).append(path)
+        written = _select_named(spec, directory, WRITE, UPDATE)
+        passed = _select_named(spec, directory, PASS, WATCH)
+
+        def is_result(path: str) -> bool:  # A command cannot be watched, so it may write any file that it names.
+            return spec.function is None or path in written or (path in passed and self._has_created(spec, path))
+
+        results += filter(is_result, paths)
         journal = self.open_write_log(dispatch.chain_id)
-        journal.note(dispatch.ref.file_name, get_writer(dispatch), dict.fromkeys(paths), NAMED)
-        for mark, found in marked.items():
-            journal.mark_inputs(dispatch.ref.file_name, get_writer(dispatch), found, mark)
-        journal.note_patterns(dispatch.ref.file_name, get_writer(dispatch), patterns)
+        journal.note(attempt, writer, dict.fromkeys(results), RESULT)
+        journal.note(attempt, writer, {*paths}.difference(results), NAMED)
+        if spec.function is not None:
+            files = (entry.path for entry in inputs if entry.kind == "file" and entry.path in declared)
+            read = (os.path.realpath(directory / name) for name in files)
+            journal.note(attempt, writer, (one for one in read if one not in written), READ)
+        journal.note_patterns(attempt, writer, patterns)
+        journal.note_patterns(attempt, writer, guesses, is_guess=True)
 
-    def _classify_inputs(
-        self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry]
-    ) -> dict[str, list[str]]:
-        """Return the real paths of the input files that a function is not known to write, by their marks."""
-        named = get_named_files(spec.kwargs)
+    def _has_created(self, spec: JobSpec, path: str) -> bool:
+        """Return whether a function has created a file in some earlier call, whatever its code and arguments were."""
+        with suppress(FileNotFoundError):
+            os.utime(self._locate_creation(spec, path))  # Records that are not used are deleted.
+            return True
+        return False
 
-        def select(names: Sequence[str]) -> PathPatterns:
-            return PathPatterns(os.path.realpath(directory / name) for name in names)
-
-        written = select([*spec.outputs, *named.get(WRITE, ()), *named.get(UPDATE, ())])
-        read = select(named.get(READ, ()))
-        declared = PathPatterns(spec.inputs)
-        left = self._load_left(spec) if dispatch.is_cached else {}
-        marked: dict[str, list[str]] = {DECLARED: [], READ: [], CACHED: []}
-        for entry in inputs:
-            if entry.kind != "file" or (path := os.path.realpath(directory / entry.path)) in written:
-                continue
-            if entry.path in declared:
-                marked[DECLARED].append(path)
-            elif not is_script(entry):
-                if path in read:
-                    marked[READ].append(path)
-                if dispatch.is_cached and path not in left:
-                    marked[CACHED].append(path)
-        return marked
+    def _locate_creation(self, spec: JobSpec, path: str) -> Path:
+        return self._site.digests_dir / f"created-{_hash([spec.function, path])}"
 
     def list_left(self, spec: JobSpec) -> Collection[str]:
         """Return the files that a function has left, if it is cached. Those that its code names are no inputs."""
@@ -123,7 +120,12 @@ class ProjectWrites:
         journal.note(dispatch.ref.file_name, get_writer(dispatch), databases, UPDATED)  # Earlier, they would look open.
         periods = journal.list_periods(dispatch.ref.file_name) if dispatch.is_cached else ()
         outputs = [*_list_outputs(spec, directory), *(path for period in periods for path in _iter_changed(period))]
-        return journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs, has_succeeded=has_succeeded)
+        uses = journal.close(dispatch.ref.file_name, get_writer(dispatch), outputs, has_succeeded=has_succeeded)
+        passed = _select_named(spec, directory, PASS, WATCH)
+        for path in (path for path, use in uses.items() if use == CREATED and path in passed):
+            self._site.digests_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._locate_creation(spec, path).touch(mode=0o600)
+        return uses
 
     def has_stopped_writing(self, spec: JobSpec, uses: Mapping[str, str]) -> bool:
         """Return whether a function has not written a file that its key lacks only because it had left that file.
@@ -134,9 +136,8 @@ class ProjectWrites:
 
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
         """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
-        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED, NAMED)}
-        root = os.path.realpath(spec.directory or "/")
-        passed = PathPatterns(str(Path(root, name)) for name in get_named_files(spec.kwargs).get(PASS, ()))
+        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
+        passed = _select_named(spec, Path(spec.directory or "/"), PASS)
         # These are no inputs from now on.
         made = {path: use for path, use in uses.items() if path in passed and use != UNCLEAR} | made
         left = {path: use for path, use in made.items() if os.path.lexists(path)}
@@ -173,6 +174,12 @@ class ProjectWrites:
     def _locate_record(self, spec: JobSpec) -> Path:
         arguments = drop_encryption(spec.kwargs)
         return self._site.digests_dir / f"left-{_hash([spec.directory, spec.function, spec.fingerprint, arguments])}"
+
+
+def _select_named(spec: JobSpec, directory: Path, *uses: str) -> PathPatterns:
+    """Return the real paths that a function's code names for some uses."""
+    named = get_named_files(spec.kwargs)
+    return PathPatterns(os.path.realpath(directory / name) for use in uses for name in named.get(use, ()))
 
 
 def _list_outputs(spec: JobSpec, directory: Path) -> list[str]:

@@ -100,7 +100,12 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
                 )
                 tick.tasks.set_flag(row, TaskFlag.UNCOUNTED, value=call.is_hidden or call.task.keys() == {"wait"})
                 state = CallState(
-                    call.signature, call.manifest, call.may_reuse, call.lost_file, is_cleanup=call.is_cleanup
+                    call.signature,
+                    call.manifest,
+                    call.may_reuse,
+                    call.lost_file,
+                    is_cleanup=call.is_cleanup,
+                    changed_input=call.changed_input,
                 )
                 tick.update_wait_state(row, call=state)
                 n = row.n

@@ -11,6 +11,10 @@ upstream result. `resolve` then treats a predecessor's result like a cached one,
     has failed, and that was allowed or handled          gets its failure
     has failed otherwise, or was cancelled               runs, with its checkpoint and its approval
 
+Some changes leave a *doubt* whether uncached work still holds: new software, or a new version of a file that is not
+declared, such as a renewed token. The gateway asks about those that it can see. For any other, the run is cancelled
+with that question, unless a user has chosen to keep the work.
+
 Any other task goes on to the result cache as usual. A `finally` task gets only a success, and only if no regular task
 has run since. If a user has chosen to repeat the finished work, no uncached task before that run is a predecessor.
 
@@ -65,6 +69,8 @@ from warrener_services.scheduler.state.runs import EarlierRun
 from warrener_services.scheduler.tick.alerts import build_rerun_alert
 from warrener_services.scheduler.tick.tasks import DependencyResult
 from warrener_services.scheduler.tick.tick import Tick
+
+_SOFTWARE_FIELDS = ("environment", "python", "modules")
 
 
 class _History(NamedTuple):
@@ -341,12 +347,44 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
         return True
+    elif (doubt := _find_doubt(tick, row, earlier) if is_checked else "") and earlier.spec.cache is not None:
+        _record_difference(tick, row, doubt)
+        return True
+    elif doubt and tick.runs.read(row.run).repeats_work is None:
+        _ask_user(tick, row, earlier, doubt)
     else:
         if TaskFlag.TEMPORARY_DELETED in earlier.flags:
             tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED)
         is_announced = _has_same_definition(tick, row, earlier)
         succeed_from_cache(tick, row, _build_hit(earlier), is_announced=is_announced)
     return False
+
+
+def _find_doubt(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
+    """Name a change after which the result of a task's predecessor may or may not hold, or return nothing."""
+    call = row.wait_state.call
+    if call is not None and call.changed_input:
+        return f"{call.changed_input} changed"
+    if row.wait_state.input_doubt or earlier.spec.cache is not None or row.kind != TaskKind.JOB:
+        return row.wait_state.input_doubt
+    if _get_software(_render(tick, row)) == _get_software(_render(tick, earlier)):
+        return ""
+    key = _compute_key(tick, row, like=earlier, keeps_software=True)
+    return "" if key.digest == _compute_key(tick, row, like=earlier).digest else "the environment changed"
+
+
+def _get_software(body: Mapping[str, Json]) -> dict[str, Json]:
+    return {name: body[name] for name in _SOFTWARE_FIELDS if name in body}
+
+
+def _ask_user(tick: Tick, row: TaskRow, earlier: TaskRow, doubt: str) -> None:
+    """Cancel a run with a question. A failure would not do, because a workflow function could catch it."""
+    tick.update_wait_state(row, input_doubt=doubt, undecided=earlier.ref)
+    if (run := tick.runs.get_for_update(row.run)) is not None and not run.halted:
+        run.halted = True
+        tick.runs.mark_dirty(run)
+        question = f"{doubt} since {row.name} finished; to keep or repeat that work, use `warrener rerun {run.id}`"
+        tick.add_command(run.id, "cancel", question, None)
 
 
 def _record_difference(tick: Tick, row: TaskRow, reason: str) -> None:
@@ -432,6 +470,8 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
     repeats_work = run.repeats_work
     for earlier_run, numbers in _list_earlier_runs(tick, run):
         earlier = tick.tasks.find(earlier_run.id, numbers.get(row.name if call is None else call.signature))
+        if earlier is not None and (undecided := earlier.wait_state.undecided):
+            earlier = tick.tasks.find(undecided.run, undecided.n)
         if earlier is not None and earlier.kind == row.kind:
             rows.append(earlier)
             if _is_predecessor(earlier, earlier_run):
@@ -487,7 +527,7 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
             reusable = (row for row in rows if row.n not in own)
             keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in reusable}
             yield EarlierRun(earlier, keys)
-            if any(row.attempt for row in rows if row.policy.is_dynamic):
+            if any(row.attempt for row in rows if row.policy.is_dynamic and row.n not in own):
                 return  # The calls of older runs may depend on side effects that these have replaced.
         later = earlier
 
@@ -518,7 +558,8 @@ def _resolve_against(tick: Tick, row: TaskRow, earlier: TaskRow) -> Resolution:
         return Execute("it was a map")
     input_digest = parse_task_files(earlier.files).input_digest
     before = _compute_key(tick, earlier, until=earlier.dispatched_at or earlier.finished_at)
-    key = _compute_key(tick, row, like=earlier)._replace(reads_files=bool(input_digest))
+    key = _compute_key(tick, row, like=earlier, keeps_software=earlier.spec.cache is None)
+    key = key._replace(reads_files=bool(input_digest))
     scope = get_pickle_scope(tick, row.run)
     result = ResultCacheEntryRow(
         key=before.add_inputs(input_digest),
@@ -550,10 +591,17 @@ def _render(tick: Tick, row: TaskRow) -> Mapping[str, Json]:
         return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
-def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None, *, like: TaskRow | None = None) -> WorkKey:
+def _compute_key(
+    tick: Tick,
+    row: TaskRow,
+    until: datetime | None = None,
+    *,
+    like: TaskRow | None = None,
+    keeps_software: bool = False,
+) -> WorkKey:
     """Return the key that a task would have if it were cached, in the form in which a task `like` it has its own.
 
-    `until` is that of `_list_upstream`.
+    `until` is that of `_list_upstream`. With `keeps_software`, the key has the environment of that other task.
     """
     spec = get_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
     own = spec.get("data", {}).get("cache", {})
@@ -561,6 +609,9 @@ def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None, *, lik
     body = _render(tick, row)
     if like is not None and row.policy.is_dynamic:
         body = match_fingerprint_form(body, _render(tick, like))
+    if like is not None and keeps_software:
+        body = {name: value for name, value in body.items() if name not in _SOFTWARE_FIELDS}
+        body |= _get_software(_render(tick, like))
     if row.policy.is_dynamic and "env" in body:  # Whether a variable was stored encrypted makes no difference.
         body = {**body, "env": {name: hash_variable(v, body.get("directory", "")) for name, v in body["env"].items()}}
     return compute_work_key(

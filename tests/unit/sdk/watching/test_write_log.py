@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.sdk.watching.write_log import NAMED, READ, REPLACED, SPAWNED, WriteLog
+from warrener.sdk.watching.write_log import NAMED, REPLACED, RESULT, UNCLEAR, WriteLog
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def run_shell(directory: Path, command: str) -> None:
 
 
 def run_call(journal: WriteLog, path: Path, command: str) -> None:
-    """Run a command as the call `a`, which names a path."""
-    journal.note("1", "a", [str(path)], NAMED)
+    """Run a command as the call `a`, which names a path as its result."""
+    journal.note("1", "a", [str(path)], RESULT)
     run_shell(path.parent, command)
     journal.close("1", "a")
 
@@ -86,17 +86,31 @@ def test_files_in_a_named_directory_are_found_and_may_be_moved_by_a_later_call(
     assert journal.load().find_undone_calls() == {}
 
 
-@pytest.mark.parametrize(("uses", "is_own"), [([READ], False), ([READ, SPAWNED], True)])
-def test_edit_during_a_call_that_only_reads_is_not_its_own(
-    journal: WriteLog, tmp_path: Path, uses: list[str], *, is_own: bool
-) -> None:
+@pytest.mark.parametrize("change", ["echo edited > data", "echo row >> data", "rm data"])
+@pytest.mark.parametrize(("use", "is_clear"), [(NAMED, False), (RESULT, True), (REPLACED, True)])
+def test_change_during_a_call_is_unclear_unless_the_file_is_a_result(journal, tmp_path, change, use, is_clear) -> None:
     path = tmp_path / "data"
     path.write_text("old")
-    for use in (NAMED, *uses):
-        journal.note("1", "a", [str(path)], use)
-    path.write_text("edited")
-    journal.close("1", "a")
-    assert journal.load().is_left_by_calls(str(path)) == is_own
+    journal.note("1", "a", [str(path)], use)
+    run_shell(tmp_path, change)
+    assert bool(journal.find_edited_input("1", journal.load())) != is_clear
+    assert (journal.close("1", "a")[str(path)] != UNCLEAR) == is_clear
+
+
+def test_file_that_the_run_has_made_is_a_result(journal: WriteLog, tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    for attempt in "12":
+        journal.note(attempt, attempt, [str(path)], NAMED)
+        run_shell(tmp_path, f"echo {attempt} > new; mv new data")
+        assert journal.close(attempt, attempt)[str(path)] != UNCLEAR
+
+
+def test_write_of_another_call_is_no_change_by_the_reader(journal: WriteLog, tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    path.write_text("old")
+    journal.note("2", "reader", [str(path)], NAMED)
+    run_call(journal, path, "echo edited > data")
+    assert journal.close("2", "reader") == {}
 
 
 def test_running_call_counts_for_what_it_is_known_to_write(journal: WriteLog, tmp_path: Path) -> None:

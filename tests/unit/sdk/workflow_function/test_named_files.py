@@ -69,7 +69,7 @@ def find(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
         graph = CodeGraph(build_graph(modules, trees, {}, {f"{name}.py": f"{name}.py" for name in sources}))
         fingerprints = Fingerprints(graph, str(tmp_path), {}.__getitem__)
         roots = fingerprints.find_task(module.t, [])
-        names = fingerprints.paths.list_for_call(roots, module.t, {"x": x}, is_cached=is_cached)
+        names = fingerprints.paths.list_for_call(roots, module.t, {"x": x})
         found = fingerprints.find_files(names, declared, is_cached=is_cached)
         return {use: " ".join(paths) for use, paths in found.items() if paths}
 
@@ -155,13 +155,13 @@ def test_other_uses(find, body: str, expected: dict[str, str]) -> None:
     ("body", "expected"),
     [
         ("lib.read_csv(f'data/{x}.csv')", {"read": "data/a.csv"}),
-        ("lib.read_csv(f'data/{lib.fix(x)}.csv'), print('rates.csv')", {}),
-        ("lib.Model('model.bin')", {"write": "model.bin"}),
-        ("os.system('grep -r 2 data')", {}),
-        ("lib.connect('wh.duckdb')", {"update": "wh.duckdb"}),
+        ("lib.read_csv(f'data/{lib.fix(x)}.csv'), print('rates.csv')", {"watch": "data/*.csv/ rates.csv"}),
+        ("lib.Model('model.bin')", {"watch": "model.bin"}),
+        ("os.system('grep -r 2 data')", {"watch": "data/"}),
+        ("lib.connect('wh.duckdb')", {"update": "wh.duckdb", "watch": "wh.duckdb"}),
     ],
 )
-def test_uncached_call_gets_only_the_inputs_that_it_certainly_reads(find, body: str, expected: dict[str, str]) -> None:
+def test_uncached_call_only_watches_what_it_may_read(find, body: str, expected: dict[str, str]) -> None:
     assert find(body, is_cached=False) == expected
 
 

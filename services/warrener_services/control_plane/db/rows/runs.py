@@ -49,7 +49,7 @@ class RunRow:
     on_failure: str | None = None
     """`stop` or `fail_fast`. With `None`, the other tasks continue after a failure."""
     halted: bool | None = None
-    """Whether a failure has halted the run."""
+    """Whether a failure, or a question to its user, has halted the run."""
     outcome: str | None = None
     """`succeeded` or `failed`, if the run's driver has reported a result, or a linked run has left out a task."""
     groups: str | None = None

@@ -85,7 +85,7 @@ def _apply_size(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests 
 
 def _apply_answer(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:
     if answer is not None and (answer.digest or answer.change is not None):
-        tick.update_wait_state(row, input_change=answer.change or "")
+        tick.update_wait_state(row, input_change=answer.change or "", input_doubt=answer.doubt)
     if answer is not None and answer.missing:
         record_missing(tick, row, helper, answer.missing, "")
     elif answer is not None and answer.digest:

@@ -10,13 +10,12 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.formats.json_utils import Json, dump_json
 from warrener.messages.base import split_into_batches
 from warrener.messages.files import FILES_FIELD, MAX_QUERIES, Layer, parse_task_files
-from warrener.model.ids import RunId
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import DeferredWaitType, TaskRole, TaskTransition
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
-from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.recorded_inputs import get_record_flags, load_record_flags
 from warrener_services.scheduler.lifecycle.attempts import render_next_spec
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import postpone
@@ -58,22 +57,15 @@ def request_input_digests(
         query.fields["recorded"] = parse_task_files(earlier.files)
         query.fields["time_s"] = earlier.finished_at.timestamp()
         query.fields["is_linked"] = True
-        for producer in _load_producers(tick, earlier) if earlier.spec.cache is None else ():
-            if producer.lacks_script_files:
-                query.fields["lacks_script_files"] = True
-            if producer.has_narrow_inputs:
-                query.fields["has_narrow_inputs"] = True
+        if earlier.spec.cache is None:
+            query.fields["is_uncached"] = True
+            if earlier.wait_state.cache_hit is None:
+                query.fields.update(get_record_flags(tick.runs.read(earlier.run)))
+            else:
+                query.fields.update(load_record_flags(tick.tx, earlier))
     if earlier is not None:
         query.fields["chain"] = tick.runs.read(row.run).first_run
     wait_for_answer(tick, query)
-
-
-def _load_producers(tick: Tick, row: TaskRow) -> list[RunRow]:
-    """Return the run that has executed a task whose result may have been reused, unless it was deleted."""
-    hit = row.wait_state.cache_hit
-    if hit is None:
-        return [tick.runs.read(row.run)]
-    return [*tick.tx.runs.load([RunId(hit.producer["run"])]).values()]
 
 
 def check_input_size(tick: Tick, row: TaskRow) -> bool:
