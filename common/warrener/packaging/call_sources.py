@@ -15,6 +15,7 @@ from pathlib import Path
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import Entry
+from warrener.formats.json_utils import Json
 from warrener.fs.module_names import ModuleNames, get_called_name, list_nodes
 from warrener.fs.python_imports import LocalModule, parse_source
 from warrener.fs.python_scanner import PythonScanner, Variables
@@ -39,7 +40,9 @@ def list_call_sources(modules: Mapping[str, bytes], directory: str) -> list[Entr
     workflow = {"workflow": "w", "directory": directory, "params": {"unknown": {"type": "string"}}}
     entries = list[Entry]()
     for field, text in (one for one in texts if one[0] != "outputs"):
-        job = {"shell": text} if field == "shell" else {"argv": ["true"], field: [text]}
+        job: dict[str, Json] = {"shell": text} if field == "shell" else {"argv": ["true", text]}
+        if field == "inputs":
+            job = {"argv": ["true"], "inputs": [text]}
         with suppress(InvalidWorkflowError):  # If the workflow makes such a call, it gets the error.
             entries += list_sources(WorkflowDefinition.parse({**workflow, "tasks": {"t": job}}), None)
     return [entry for entry in entries if not is_declared(entry.path, written)]
@@ -64,7 +67,7 @@ def iter_call_texts(modules: Mapping[str, bytes]) -> Iterator[tuple[str, str]]:
             if key in ("inputs", "outputs"):
                 yield from ((str(key), text) for text in _iter_templates(node, index, scanner))
             elif takes_arguments:
-                field = "shell" if (name, key) == ("shell", 0) else "args"
+                field = "shell" if (name, key) == ("shell", 0) else "argv"
                 yield from ((field, text) for text in _iter_templates(node, index, scanner))
 
 
