@@ -272,9 +272,12 @@ def list_needed_sources(
     found = dict[str, Entry]()
     code = {**(definition.definition.get("code") or {}), "digest": "0" * 64, "directory": directory}
     relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
+    # The arguments of a single run may be functions. A deployment has no use for the files of other workflows.
+    drivers = (task.spec["function"] for task in definition.task_templates if task.policy.is_workflow_function)
+    entry_point = next(drivers, "") if None in param_sets else ""
     try:
         entries = {entry for params in param_sets for entry in list_sources(relative, params)}
-        entries.update(list_call_sources(modules or {}, directory))
+        entries.update(list_call_sources(modules or {}, directory, entry_point))
     except OSError as error:
         raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
     for entry in sorted(entries):
