@@ -47,7 +47,7 @@ from warrener.sdk.caller.random_streams import draw_seeds
 from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.conversion import describe_type, get_module_name
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.sdk.encoding import STATE_ARGUMENT, TAG, VALUE, SerializationError
+from warrener.sdk.encoding import DEFAULT_PATH, STATE_ARGUMENT, TAG, VALUE, SerializationError
 from warrener.sdk.job_protocol import COMMAND_LINE_FILE
 from warrener.sdk.storage import ConstantStore, build_reference
 from warrener.sdk.values.parameter_types import get_main_type
@@ -311,6 +311,8 @@ class DefinitionBuilder:
         }
         for name in computed:
             kwargs[name]["is_computed"] = True
+            if path := self._find_default_path(name):
+                kwargs[name][DEFAULT_PATH] = path
         upload = package.build(constants, software, python=sys.executable if caller else find_project_python(directory))
         driver = {**fields, **_DRIVER_FIELDS, "function": package.name, "kwargs": kwargs | fixed}
         definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
@@ -327,6 +329,15 @@ class DefinitionBuilder:
             case ("workflow", *rest):
                 path = ("name", *rest)
         return f"{self._location}: {format_path(path)}" if path else self._location
+
+    def _find_default_path(self, name: str) -> str | None:
+        """Return the relative path of the project's file or directory that a parameter's default names at present."""
+        default = self._parameters[name].default
+        if not isinstance(default, Path) or not (path := self.directory / default).exists():
+            return None
+        if default.is_absolute() and inspect.unwrap(self._workflow.function).__globals__.get("__package__"):
+            return None  # The `__file__` of a package leads to the package's own files.
+        return str(path.relative_to(self.directory)) if self.directory in path.parents else None
 
     def _declare_exposed_files(self, declarations: Mapping[str, Json]) -> dict[str, Json]:
         """Return the paths that an application exposes as parameters of the type `file`, which users must upload."""

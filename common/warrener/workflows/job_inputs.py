@@ -62,7 +62,7 @@ from warrener.files.patterns import (
 from warrener.files.workspace import iter_project_files
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
-from warrener.sdk.encoding import drop_hidden_arguments, get_named_files
+from warrener.sdk.encoding import DEFAULT_PATH, drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.workflows.command_words import (
@@ -703,7 +703,7 @@ class InputResolver:
             for script in self._add_any(word):
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
-                    self._code.update([script.path] if _is_code(script) or script.path == self._spec.notebook else ())
+                    self._code.update([script.path] if is_code(script) or script.path == self._spec.notebook else ())
                     more += () if word.use == "module" else self._list_script_words(script, seen)
             self._script_texts.update(normalize_path(one.text) for one in more if one.use == "read")
             more = [word for word in dict.fromkeys(more) if word not in seen]
@@ -799,8 +799,8 @@ class InputResolver:
             elif self._directory is not None and not self._is_private:
                 for entry in self._reader.list_used(pattern, self._directory):
                     is_output = self._written.overlaps(entry.path) or entry.source in own
-                    is_code = entry.path.endswith(".py") and entry.path != pattern
-                    if entry.kind == "file" and not (is_output or is_code or entry.path in self._found):
+                    is_module = entry.path.endswith(".py") and entry.path != pattern
+                    if entry.kind == "file" and not (is_output or is_module or entry.path in self._found):
                         self._add(self._select_upstream(entry.path) or [entry])
                         words.add(CommandWord(entry.path, is_fragment=True, use="literal"))
 
@@ -991,7 +991,7 @@ def _read_script(path: str) -> str:
         return b"".join(lines).decode(errors="replace")
 
 
-def _is_code(file: Entry) -> bool:
+def is_code(file: Entry) -> bool:
     """Return whether a file that a command names, or that a script imports, is a script or a module."""
     is_program = file.path.endswith(_SCRIPT_SUFFIXES) or bool(file.mode & stat.S_IXUSR and _has_shebang(file.source))
     return file.kind == "file" and is_program
@@ -1087,7 +1087,8 @@ def iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tupl
     elif isinstance(node, dict) and isinstance(tag := node.get("$type"), str) and "value" in node:
         if tag not in _OPAQUE_TAGS:
             is_path = tag == "Path" or "pathlib:Path" in str(node.get("as"))
-            yield from iter_argument_texts(node["value"], is_path=is_path)
+            value = node.get(DEFAULT_PATH) if node["value"] is None else node["value"]
+            yield from iter_argument_texts(value, is_path=is_path)
     elif isinstance(node, (list, dict)):
         for item in node.values() if isinstance(node, dict) else node:
             yield from iter_argument_texts(item, is_path=is_path)

@@ -194,6 +194,8 @@ class FunctionCall:
         kwargs = {
             name: self._decode_argument(plain, name, node) for name, node in nodes.items() if not _is_left_out(node)
         }
+        if self._is_private:
+            kwargs |= self._get_relative_defaults(plain, nodes.keys() - kwargs.keys())
         self._watch_arguments(plain, kwargs)
         self._argument_paths = watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
@@ -408,6 +410,15 @@ class FunctionCall:
         self.notebook_classes = classes
         vars(sys.modules["__main__"]).update(classes)  # Values refer to the classes of a notebook by these names.
         return function
+
+    def _get_relative_defaults(self, function: Any, names: set[str]) -> dict[str, Any]:
+        """Return the defaults that are paths in the private directory as relative ones, which other jobs can use."""
+        defaults = {name: read_signature(function).parameters[name].default for name in names}
+        return {
+            name: path.relative_to(self._directory)
+            for name, path in defaults.items()
+            if hasattr(path, "relative_to") and str(path).startswith(f"{self._directory}/")
+        }
 
     def _decode_argument(self, function: Any, name: str, node: Any) -> Any:
         try:
