@@ -129,7 +129,7 @@ class Choice(NamedTuple):
 
 
 class ChoiceRequiredError(ConflictError):
-    """Continuing a run has two readings that give different results, so nothing was started.
+    """A request, such as a rerun, has two readings that give different results, so nothing was done.
 
     Attributes:
         cause: Why there are two readings.

@@ -35,7 +35,7 @@ class RunTransition(StrEnum):
 
 
 class RerunChoice(StrEnum):
-    """What a person can choose if continuing a run has two readings."""
+    """What a person can choose if continuing a run, or another request, has two readings."""
 
     KEEP_WORK = "keep-work"
     """Reuse the finished work, although a cleanup has run since, or an input may have changed under it."""
@@ -51,6 +51,8 @@ class RerunChoice(StrEnum):
     """With `--on`, keep this machine's version of the files that have changed on both sides. Only a client uses it."""
     REMOTE_FILES = "remote-files"
     """Keep the host's version of those files."""
+    PIN_DATA = "pin-data"
+    """Deploy a copy of the data files for all runs of a schedule or a trigger. Only a client uses it."""
 
 
 class RerunMode(StrEnum):

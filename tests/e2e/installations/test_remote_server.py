@@ -53,6 +53,21 @@ def shout(path: Path) -> int:
 def loud(path: Path = Path("texts/a.txt")) -> int:
     return shout(path)
 """
+SCHEDULED = """
+from pathlib import Path
+from warrener import task, workflow
+
+@task
+def read(path: Path) -> str:
+    return path.read_text().strip()
+
+@workflow(schedule="0 0 1 1 *")
+def yearly(path: Path = Path(__file__).parent / "texts/a.txt") -> str:
+    return read(path)
+
+@workflow(on="names", inputs="genome.bin")
+def triggered() -> None: ...
+"""
 CALLS = """
 from pathlib import Path
 from warrener import shell, task, workflow
@@ -178,6 +193,19 @@ def test_deployment_keeps_its_files(installation: Installation, warrener: Warren
     warrener("workflows trigger words")
     warrener("status last --watch")
     assert (project / "results/total.txt").read_text() == "3\n"
+
+
+@pytest.mark.slow
+def test_schedule_gets_a_copy_of_data_only_if_that_is_chosen(
+    installation: Installation, warrener: Warrener, project: Path
+) -> None:
+    warrener = partial(warrener, WARRENER_TOKEN=installation._server_env["WARRENER_TOKEN"])
+    (project / "scheduled.py").write_text(SCHEDULED)
+    question = warrener("deploy scheduled.py", 2)
+    assert re.findall(r"copy of (\S+)\.", question) == ["texts/a.txt", "genome.bin"]
+    assert "Pin this copy: warrener deploy scheduled.py --choose pin-data" in question
+    assert "yearly is deployed as version 1" in warrener("deploy scheduled.py --choose pin-data")
+    assert "one two" in warrener("workflows trigger yearly --watch")
 
 
 def test_directory_with_a_token_is_not_uploaded(warrener: Warrener) -> None:

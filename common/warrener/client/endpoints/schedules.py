@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import date, datetime
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
@@ -23,21 +23,25 @@ class ScheduleApi(UploadApi):
     """The client methods for deployed workflows, schedules and backfills."""
 
     async def deploy(
-        self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any
+        self, /, workflow: WorkflowSource, *, project: str | None = None, choose: Sequence[str] = (), **extra: Any
     ) -> api.schedules.DeployResponse:
         """Register a workflow under its name, and activate its schedule.
 
         Args:
             workflow: Anything that `submit` accepts.
             project: The workflow's project, if it is not the default project.
+            choose: `["pin-data"]` lets all runs of a schedule or a trigger use today's copy of the data files, if the
+                workers cannot read the workflow's directory.
             **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
 
         Raises:
             InvalidWorkflowError: If the workflow is invalid.
+            ChoiceRequiredError: If the runs would use such a copy, and `choose` does not allow that.
             ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         self._connection.expect_workflow()
-        workflow = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=bool(extra.get("dry_run")))
+        dry_run = bool(extra.get("dry_run"))
+        workflow = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=dry_run, choose=choose)
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
         response = await self._post(api.schedules.DeployResponse, "/deployments", body, project=project)
         warn_of_undeliverable(response.warnings)

@@ -27,6 +27,7 @@ from warrener.client.transfer_progress import ProgressMessages, TransferProgress
 from warrener.core.errors import InvalidRequestError
 from warrener.files.manifest import VARIABLES_DIR, Entry, Manifest, parse_entry
 from warrener.formats.json_utils import Json
+from warrener.model.run_states import RerunChoice
 from warrener.model.users import TokenScanner
 
 if TYPE_CHECKING:
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
     from warrener.packaging.uploads import Upload
 
-ANY_PARAMS: Sequence[Mapping[str, Json] | None] = ({}, None)
-"""The parameters of a deployed workflow's runs: the defaults, and any others."""
+ANY_PARAMS: Sequence[Mapping[str, Json] | None] = (None,)
+"""The `param_sets` of a deployment, whose runs can have any parameters."""
 _PART_BYTES = 1024 * 1024
 _MAX_TOKEN_BYTES = 1024
 
@@ -50,6 +51,7 @@ class UploadApi(InPlaceApi):
         code: Path | str | None = None,
         env: str | None = None,
         project: str | None = None,
+        choose: Sequence[str] = (),
     ) -> dict[str, Json]:
         """Upload a workflow's files, and return a definition that is ready for `submit` or `deploy`.
 
@@ -61,28 +63,30 @@ class UploadApi(InPlaceApi):
             code: A directory, or a commit given as `git+URL@COMMIT`, all of whose files are uploaded.
             env: The name of the set of `values` to use.
             project: The project in which the workflow will run.
+            choose: As for `deploy`.
 
         Raises:
+            ChoiceRequiredError: As for `deploy`.
             InvalidRequestError: If a file cannot be uploaded, or the workflow is missing or invalid.
             ConflictError: If the files exceed the project's quota.
         """
         self._connection.expect_workflow()
         loaded = await self._connection.run_blocking(partial(_load_with_code, workflow, code, env))
         if not isinstance(loaded, tuple):
-            return await self.upload_workflow(loaded, ANY_PARAMS, project=project)
+            return await self.upload_workflow(loaded, ANY_PARAMS, project=project, choose=choose)
         if loaded[1] is not None:
             await self.upload(loaded[1], project=project)
         return loaded[0]
 
     async def _prepare_file(
         self, workflow: WorkflowSource, param_sets: Sequence[Mapping[str, Json] | None], project: str | None, *,
-        dry_run: bool = False,
+        dry_run: bool = False, choose: Sequence[str] = (),
     ) -> WorkflowSource:  # fmt: skip
         """Load and upload a file or a Python workflow, and return its definition. Leave others unchanged."""
         if not (is_python_workflow(workflow) or isinstance(workflow, (str, Path))):
             return workflow
         loaded = await self._connection.run_blocking(partial(_load, workflow, None))
-        return await self.upload_workflow(loaded, param_sets, project=project, dry_run=dry_run)
+        return await self.upload_workflow(loaded, param_sets, project=project, dry_run=dry_run, choose=choose)
 
     async def _prepare_run(
         self, workflow: WorkflowSource, params: Mapping[str, Any] | None, project: str | None
@@ -119,7 +123,7 @@ class UploadApi(InPlaceApi):
             dry_run: Whether to return the definition without uploading anything.
             on_progress: Receives messages for the user, if source files are uploaded.
             choose: `local-files` or `remote-files`, if the workflow runs in place on another host, and files have
-                changed on both sides.
+                changed on both sides. `pin-data`, if a schedule or a trigger is to use a copy of its data files.
         """
         from warrener.client.overrides import add_overrides
         from warrener.workflows.spec.value_types import add_value_types
@@ -129,15 +133,16 @@ class UploadApi(InPlaceApi):
         workflow = await self._connection.run_blocking(partial(self._add_project_environment, workflow, target))
         definition = workflow.definition.definition
         upload = workflow.package
-        configuration = () if param_sets is ANY_PARAMS else workflow.configuration  # A deployment keeps its values.
+        is_deployment = param_sets is ANY_PARAMS
+        configuration = () if is_deployment else workflow.configuration  # A deployment keeps its values.
         is_single_run = param_sets is None
+        if is_deployment:
+            from warrener.packaging.deployments import list_deployment_params
+
+            param_sets = list_deployment_params(workflow.definition)
         param_sets = [*(param_sets or [workflow.params])]
         # The users of a deployed application must not share a directory, so it always gets its files as an upload.
-        is_offered = "application" in definition and None in param_sets and "directory_inode" in definition
-        if is_offered:
-            from warrener.workflows.spec.application import list_example_params
-
-            param_sets += list_example_params(workflow.definition.params, definition["application"].get("params", ()))
+        is_offered = "application" in definition and is_deployment and "directory_inode" in definition
         is_in_place = not is_offered and self._is_in_place(workflow)
         is_shared = is_in_place or (not is_offered and await self._is_directory_shared(definition, project))
         if is_in_place:
@@ -155,6 +160,12 @@ class UploadApi(InPlaceApi):
             definition, upload = await self._connection.run_blocking(
                 partial(replace_directory, workflow.definition, param_sets, upload)
             )
+            if is_deployment and RerunChoice.PIN_DATA not in choose:
+                from warrener.packaging.deployments import check_frozen_data
+
+                await self._connection.run_blocking(
+                    partial(check_frozen_data, workflow.definition, upload, workflow.package)
+                )
         if upload is not None:
             from warrener.packaging.uploads import admit_declared_files
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.errors import ChoiceRequiredError, InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result, print_stderr
 from warrener_services.cli.options import (
@@ -45,10 +45,14 @@ _EPILOG = r"""
   warrener deploy workflows/*.yaml
   warrener deploy etl.py               # all of its workflows, with their code
   warrener deploy nightly.yaml --dir . --env prod
+  warrener deploy etl.py --choose pin-data
   warrener deploy git+https://example.org/lab/plots.git@4f2a9c1 nightly.yaml
 
 With git+URL@COMMIT, the workflow files (default: workflow.yaml) are read from that commit, and all files of the \
 commit are uploaded for the jobs. All workflows are validated before any is deployed. Existing runs keep their version.
+
+If the workers cannot read your directory, a workflow with a schedule or a trigger would use today's copy of its data \
+files in every run. It is deployed only with --choose pin-data, or if --dir contains those files.
 """
 
 
@@ -70,6 +74,7 @@ def deploy(
     workflows = _read_with_code(files, code_dir, env)
     definitions = {file: workflow.definition for file, workflow in workflows.items()}
     problems = list[str]()
+    questions = list[ChoiceRequiredError]()
     found = {}
     with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
         upload = partial(
@@ -81,9 +86,16 @@ def deploy(
         )
         for file, loaded in workflows.items():
             with _collect_problems(problems, f"{file}: "):
-                found[file] = client.deploy(upload(loaded, dry_run=True), project=project, owner=owner, dry_run=True)
+                try:
+                    definition = upload(loaded, dry_run=True)
+                except ChoiceRequiredError as question:
+                    questions.append(question)
+                    continue
+                found[file] = client.deploy(definition, project=project, owner=owner, dry_run=True)
         if problems:
             raise InvalidWorkflowError(problems)
+        if questions:  # One choice answers them all, so the user must see them all.
+            raise ChoiceRequiredError(".\n".join(question.cause for question in questions), questions[0].choices)
         uploaded = {} if dry_run else {file: upload(loaded) for file, loaded in workflows.items()}
         for file, view in found.items():
             if not as_json:

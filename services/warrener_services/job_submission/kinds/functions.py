@@ -373,7 +373,8 @@ class FunctionJobs:
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the workflow function looked for {searched[0]}, but its host cannot see the workflow's directory; "
-                "add that to the inputs of @workflow",
+                "to send a copy, add that to the inputs of @workflow. A deployment keeps its copy for all runs, so "
+                "read data that changes from a shared disk, a bucket or a URL; see docs/how-to/live-data.md",
             )
 
     def _check_missed(self, spec: JobSpec, patterns: Sequence[str], inputs: Manifest) -> Sequence[str]:
