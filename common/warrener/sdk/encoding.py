@@ -40,6 +40,8 @@ PLAIN_DIGEST = "plain"
 """The entry of a reference to an encrypted pickle that has the digest of its plain form."""
 DEFAULT_PATH = "default_path"
 """In a parameter whose default each run computes, the file that it named at the deployment. This is an input."""
+IDENTITY = "identity"
+"""The entry of a reference that has the digest of its content without encryption and without the name of a Python."""
 CHANGED_ARGUMENTS = "changed"
 """The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
 CODE_ARGUMENT = "__code__"
@@ -116,15 +118,16 @@ def get_named_files(kwargs: Any) -> dict[str, list[str]]:
 
 
 def drop_encryption(kwargs: dict[str, Any]) -> dict[str, Any]:
-    """Return what identifies the work in some encoded arguments: not the state, nor how a pickle was encrypted."""
+    """Return what identifies the work in some encoded arguments: not the state, nor how a value was stored."""
 
     def restore(node: Any) -> Any:
         if isinstance(node, list):
             return [restore(item) for item in node]
         if not isinstance(node, dict) or (tag := get_tag(node)) == "data":
             return node
-        if tag == "stored" and PLAIN_DIGEST in node:
-            return {**{key: item for key, item in node.items() if key != PLAIN_DIGEST}, VALUE: node[PLAIN_DIGEST]}
+        for name in (IDENTITY, PLAIN_DIGEST) if tag == "stored" else ():
+            if name in node:
+                return {**{key: item for key, item in node.items() if key != name}, VALUE: node[name]}
         return {key: restore(item) for key, item in node.items()}
 
     return {name: restore(node) for name, node in kwargs.items() if name not in (STATE_ARGUMENT, CODE_ARGUMENT)}

@@ -6,6 +6,9 @@ accepts exactly the pickles of jobs that have the same rights. The constants of 
 need no HMAC. Services never use this module.
 
 A pickle that holds a secret, such as pydantic's `SecretStr`, is encrypted behind its HMAC, like a caller's state.
+
+Bytecode crashes another minor version of Python. A stored pickle with a function's code is therefore followed by the
+name of the Python that has written it. Digests leave that name out, because the code itself differs.
 """
 
 from __future__ import annotations
@@ -20,12 +23,15 @@ from typing import Any
 
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.job_protocol import get_python_tag
 from warrener.sdk.state_encryption import MAGIC, decrypt
 
 ALLOW_VARIABLE = "WARRENER_ALLOW_PICKLE"
 DIRECTORY_REFERENCE = "."
 """Stands for the workflow's directory in a pickle."""
 _MAC_BYTES = 32
+_CODE_MARK = b"\x0d_restore_code"
+"""Occurs in every pickle that has bytecode."""
 
 
 def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) -> bytes:
@@ -63,6 +69,25 @@ def create_pickler(file: Any, reduce: Callable[[Any], Any], refer: Callable[[Any
     if refer is not None:
         Pickler.persistent_id = staticmethod(refer)
     return Pickler(file, protocol=5)
+
+
+def add_python_tag(data: bytes) -> bytes:
+    """Return the form in which a pickle is stored, which names this Python if there is bytecode in it."""
+    return data + get_python_tag().encode() if _CODE_MARK in data else data
+
+
+def check_python_tag(tag: str) -> None:
+    """Raise `SerializationError` unless this Python can execute the bytecode of the one with some tag."""
+    if tag != get_python_tag():
+        raise SerializationError(
+            f"a function was pickled by {tag}, but this process runs {get_python_tag()}; use an environment with the "
+            "same version, start a new run, or move the function to the top level of a module"
+        )
+
+
+def _check_bytecode(data: bytes) -> None:
+    if not data.endswith(b"."):  # A pickle itself ends with a full stop.
+        check_python_tag(data[data.rfind(b"python") :][:20].decode(errors="replace"))
 
 
 def is_secret(item: Any) -> bool:
@@ -152,6 +177,7 @@ def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
     file.seek(_MAC_BYTES)
     if signed.startswith(MAGIC, _MAC_BYTES):
         file = io.BytesIO(decrypt(file.read()))
+    _check_bytecode(file.getvalue())
     try:
         return Unpickler(file).load()
     except Exception as error:
@@ -179,4 +205,6 @@ def load_with_references(data: bytes, directory: str = "") -> Any:
                 raise SerializationError(f"it needs the earlier value of the environment variable {name}")
             return text.join(parts)
 
-    return Unpickler(io.BytesIO(decrypt(data))).load()
+    data = decrypt(data)
+    _check_bytecode(data)
+    return Unpickler(io.BytesIO(data)).load()

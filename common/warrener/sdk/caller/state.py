@@ -42,7 +42,7 @@ from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import PLAIN_DIGEST, STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.introspection import lazy_imports, members
 from warrener.sdk.introspection.user_modules import is_user_module
-from warrener.sdk.pickling import load_with_references
+from warrener.sdk.pickling import add_python_tag, load_with_references
 from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.variables import MISSING, Digest, ReadFinder, Variable
 
@@ -268,7 +268,7 @@ class ImportValues:
         for read in new:
             self.digests[read.name] = read.digest
             if not os.path.exists(os.path.join(self.directory, read.digest)):
-                self._write(read.digest, encrypt(key, variables.dump(read.value, directory=directory)))
+                self._write(read.digest, encrypt(key, add_python_tag(variables.dump(read.value, directory=directory))))
         if new:
             index = {"origin": _describe_origin(), "inputs": self.inputs, "digests": self.digests}
             index["constants"] = self.constants
@@ -463,7 +463,7 @@ class Caller:
         Raises:
             SerializationError: If it cannot be pickled. The message calls it `name`.
         """
-        return encrypt(self._key, self._pickle(value, name))
+        return encrypt(self._key, add_python_tag(self._pickle(value, name)))
 
     def store_function(self, value: Any, name: str) -> Any:
         """Store the value of `FUNCTION_ARGUMENT`, and return the reference to it. This raises errors like `encrypt`."""

@@ -38,9 +38,9 @@ from warrener.sdk.job_protocol import (
     PICKLED_MODULE,
     JobAnswer,
     JobRequest,
-    get_python_tag,
     is_executor_call,
 )
+from warrener.sdk.pickling import check_python_tag, load_with_references
 from warrener.sdk.state_encryption import add_keys, decrypt, get_job_key
 from warrener.sdk.storage import ValueStore, list_tree
 from warrener.sdk.task_process.import_hook import PackageFinder
@@ -378,8 +378,6 @@ class FunctionCall:
     def _read_command_line(self) -> list[str]:
         if not os.path.exists(path := os.path.join(self._code, COMMAND_LINE_FILE)):
             return [self._request["function"].partition(":")[0] + ".py"]
-        from warrener.sdk.pickling import load_with_references
-
         with open(path, "rb") as file:
             try:
                 return [*load_with_references(file.read())]
@@ -391,17 +389,12 @@ class FunctionCall:
         module, _, name = self._request["function"].partition(":")
         if module != PICKLED_MODULE:
             return find_object(self._request["function"])
-        wanted = name.partition("_")[0]
-        found = get_python_tag()
-        if wanted != found:
+        try:
+            check_python_tag(name.partition("_")[0])
+        except SerializationError:
             self.is_retryable = False
-            raise SerializationError(
-                f"the function was pickled by {wanted}, but this job runs {found}; "
-                "use an environment with the same version, or move the function to the top level of a module"
-            )
+            raise
         if FUNCTION_ARGUMENT in self._request["kwargs"]:
-            from warrener.sdk.pickling import load_with_references
-
             data = self._decode_argument(None, "function", self._request["kwargs"][FUNCTION_ARGUMENT])
             function, classes = load_with_references(data)
         else:

@@ -28,6 +28,7 @@ from typing import IO, Any
 from warrener.sdk import pickling
 from warrener.sdk.conversion import convert, find_object, get_class_name
 from warrener.sdk.encoding import (
+    IDENTITY,
     PICKLE_MARK,
     PLAIN_DIGEST,
     TAG,
@@ -60,6 +61,8 @@ _MAX_SAFE_INTEGER = 2**53
 _MAX_FIELDS = 200
 """A dictionary with more entries is stored as a whole, instead of storing its largest entries."""
 _UNSAFE_TEXT = re.compile("[\0\ud800-\udfff]")
+_IDENTITY_PATTERN = re.compile(rb'("value":")[0-9a-f]{64}("[^{}]*),"identity":"([0-9a-f]{64})"')
+"""Matches the two digests of a reference in JSON text. It cannot match inside a string, where quotes are escaped."""
 _SEQUENCES = {tuple: "tuple", set: "set", frozenset: "frozenset", collections.deque: "deque"}
 _MAPPINGS: dict[type, str] = {
     dict: "dict",
@@ -125,6 +128,7 @@ class Encoder:
         self._for_definition = for_definition
         self._pickle_key = pickle_key
         self._secret_key = secret_key
+        self._has_identities = False
         self._get_class_name = functools.cache(_find_class_name)
 
     def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
@@ -227,10 +231,11 @@ class Encoder:
                 is_pickled = is_pickled or (PICKLE_MARK in line and has_pickle(node))
                 file.write(line.encode() + b"\n")
 
-        digest = self._store.write(write)
+        reference, size = self._write("lines", write)
         return build_reference(
-            digest, "lines", length=length, nested=is_nested, has_pickle=is_pickled
-        ), _REFERENCE_BYTES
+            reference[VALUE], "lines", length=length, nested=is_nested, has_pickle=is_pickled,
+            identity=reference.get(IDENTITY),
+        ), size  # fmt: skip
 
     def _encode_dict(self, value: dict[Any, Any], limit: int) -> Sized:
         is_plain = TAG not in value and all(type(key) is str and self._is_safe(key) for key in value)
@@ -276,7 +281,19 @@ class Encoder:
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
 
     def _write(self, value_format: str, writer: Writer, **details: Any) -> Sized:
+        if self._has_identities and value_format in ("json", "lines"):
+            return self._write_data(value_format, _collect(writer), **details)
         return build_reference(self._store.write(writer), value_format, **details), _REFERENCE_BYTES
+
+    def _write_data(self, value_format: str, data: bytes, *, plain: bytes | None = None, **details: Any) -> Sized:
+        """Store some content so that keys see only its `plain` form, and those of the values to which it refers."""
+        if plain is None:
+            plain = _IDENTITY_PATTERN.sub(rb"\g<1>\3\2", data)
+        if plain != data:
+            details[IDENTITY] = _hash(plain)
+            self._has_identities = True
+        digest = self._store.write(lambda file: file.write(data))
+        return build_reference(digest, value_format, **details), _REFERENCE_BYTES
 
     def _has_placeholder(self, node: Any) -> bool:
         if not self._for_definition or not isinstance(node, (list, dict)):
@@ -286,9 +303,7 @@ class Encoder:
 
     def _encode_binary(self, value_format: str, writer: Writer, size: int, limit: int) -> Sized:
         if size < limit // 2:
-            buffer = io.BytesIO()
-            writer(buffer)
-            text = binascii.b2a_base64(buffer.getvalue(), newline=False).decode()
+            text = binascii.b2a_base64(_collect(writer), newline=False).decode()
             if len(text) <= limit:
                 return {TAG: value_format, VALUE: text}, len(text) + 30
         return self._write(value_format, writer)
@@ -343,16 +358,22 @@ class Encoder:
             raise _UnsupportedError(
                 "is a secret, which only a workflow stores encrypted; let the worker read it from its own environment"
             )
-        if has_secret and self._secret_key:
-            if self._for_definition:
-                signed = pickling.sign(self._pickle_key, data) + data
-                details[PLAIN_DIGEST] = importlib.import_module("hashlib").sha256(signed).hexdigest()
-            data = encrypt(self._secret_key, data)
-        parts = pickling.sign(self._pickle_key, data), data
+        stored = pickling.add_python_tag(data)
         # A constant is trusted because its file is in the code package.
         limit = 0 if self._for_definition and limit != UNLIMITED else limit
-        node, size = self._encode_binary("pickle", lambda file: file.writelines(parts), len(data), limit)
+        if has_secret and self._secret_key:
+            if self._for_definition:
+                details[PLAIN_DIGEST] = _hash(self._sign(data))
+            stored = encrypt(self._secret_key, stored)
+        if limit == 0 and stored is not data and PLAIN_DIGEST not in details:
+            node, size = self._write_data("pickle", self._sign(stored), plain=self._sign(data))
+        else:
+            parts = pickling.sign(self._pickle_key, stored), stored
+            node, size = self._encode_binary("pickle", lambda file: file.writelines(parts), len(stored), limit)
         return {**node, **details}, size + len(name) + 12
+
+    def _sign(self, data: bytes) -> bytes:
+        return pickling.sign(self._pickle_key, data) + data
 
     def _encode_object(self, value: Any, kind: Any, limit: int) -> Sized:
         tag = get_class_tag(kind)
@@ -388,6 +409,18 @@ def to_plain_json(value: Any) -> Any:
         SerializationError: If the value has no such form, as for a data frame.
     """
     return to_plain(Encoder(ConstantStore()).encode(value, UNLIMITED))
+
+
+def _collect(writer: Writer) -> bytes:
+    buffer = io.BytesIO()
+    writer(buffer)
+    return buffer.getvalue()
+
+
+def _hash(data: bytes) -> str:
+    import hashlib
+
+    return hashlib.sha256(data).hexdigest()
 
 
 def _find_class_name(cls: type) -> str | None:

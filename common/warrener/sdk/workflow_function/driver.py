@@ -190,7 +190,8 @@ class Driver:
                 end["state"] = self._values.encode_state(self._state.result())
         except BaseException as raised:  # noqa: BLE001 - the run fails with it
             error = raised
-        self._main.location = f"{workflow.__name__} has ended"
+        reason = f" with {error!r:.500}" if error is not None else ""  # It explains why a replay falls short.
+        self._main.location = f"{workflow.__name__} has ended{reason}"
         while self._history.has_entries:
             self._step()
         self._host.set_replaying(is_replaying=False)
