@@ -198,9 +198,8 @@ class FunctionCallManager:
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
-                if call.upload is not None:
-                    await self._client.upload(call.upload)
-                run = await self._batcher.submit_text(call.function.definition, self._owner, call.run, self._cancel)
+                definition = await self._client._prepare_call(call)  # noqa: SLF001 - this module is part of the client
+                run = await self._batcher.submit_text(definition, self._owner, call.run, self._cancel)
             except UnavailableError:
                 if self.has_connected:
                     await asyncio.sleep(_RETRY_DELAY_S)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.api.runs import RunResult
@@ -19,6 +20,7 @@ from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import POSITIONAL_ARGUMENT
 from warrener.sdk.introspection.signatures import bind_arguments, read_signature
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.values.secret_arguments import ArgumentSecrets
 from warrener.sdk.values.serialization import Encoder
 from warrener.sdk.workflow_function.task_fields import FieldBuilder
 
@@ -41,11 +43,19 @@ class PreparedCall(NamedTuple):
         function: Its function.
         run: The request for its run, as JSON text.
         upload: Its large arguments, which must be uploaded first.
+        state_key: The key of its secret arguments, if it has any. See `with_sealed_key`.
     """
 
     function: RemoteFunction
     run: str
     upload: Upload | None = None
+    state_key: str = ""
+
+    def with_sealed_key(self, sealed: str) -> str:
+        """Return the definition to submit, given the sealed form of `state_key`."""
+        workflow = json.loads(self.function.definition)
+        workflow["tasks"][self.function.task]["call"]["state_key"] = sealed
+        return dump_json(workflow)
 
 
 def prepare_call(
@@ -65,7 +75,7 @@ def prepare_call(
     options = {name: value for name, value in (task or {}).items() if value is not None}
     fields = json.dumps(options, default=timedelta.total_seconds) if options else "{}"
     remote = _find_shared_function(function, once, fields) or RemoteFunction.create(function, values, once, fields)
-    return remote.prepare(given, key)
+    return remote.prepare(given, key, is_public=getattr(function, "has_public_arguments", False))
 
 
 def prepare_map(
@@ -187,21 +197,35 @@ class RemoteFunction:
                 return cls(name, task, json.dumps(definition), is_by_name)
         return None
 
-    def prepare(self, args: Arguments, key: str | None = None) -> PreparedCall:
-        """Encode a call, or raise `SerializationError` or `InvalidWorkflowError`."""
+    def prepare(self, args: Arguments, key: str | None = None, *, is_public: bool = False) -> PreparedCall:
+        """Encode a call, or raise `SerializationError` or `InvalidWorkflowError`. A public one has no secrets."""
+        found = ArgumentSecrets("")
+        call = self._encode(args, key, found)
+        if is_public or not found:
+            return call
+        from warrener.client.caller_key import get_caller_key
+
+        # A repetition of an idempotency key must give the same call, also on another host.
+        state_key = get_caller_key(Path.cwd()) if key is None else found.derive_key(key)
+        return self._encode(args, key, ArgumentSecrets(state_key))._replace(state_key=state_key)
+
+    def _encode(self, args: Arguments, key: str | None, secrets: ArgumentSecrets) -> PreparedCall:
+        # Secret arguments are sent twice: with asterisks, and encrypted.
+        max_bytes = _MAX_INLINE_BYTES // 3 if secrets.key else _MAX_INLINE_BYTES
         if self.is_by_name:
             run = _serialize_run(args, key)
-            if len(run) <= _MAX_INLINE_BYTES:
-                return PreparedCall(self, run)
             args = json.loads(run)["params"]["args"]
+            if len(run) <= max_bytes:
+                secrets.check_named(None, args)
+                return PreparedCall(self, _serialize_run(secrets.hide(args), key) if secrets.key else run)
         store = ConstantStore()
-        encoder = Encoder(store, secret_key=None)
+        encoder = Encoder(store, secret_key=None, secrets=secrets)
         # The encoder's limit is approximate, and halved for bytes.
         nodes = {
-            name: encoder.encode(value, 2 * _MAX_INLINE_BYTES, name=f"the argument {name}")
+            name: encoder.encode(value, 2 * max_bytes, name=f"the argument {name}", parameter=name)
             for name, value in args.items()
         }
-        nodes = _shrink(nodes, encoder)
+        nodes = secrets.hide(_shrink(nodes, encoder, max_bytes))
         if not (store.files or self.is_by_name):
             return PreparedCall(self, _serialize_run(nodes, key))
         from warrener.packaging.uploads import Upload
@@ -243,9 +267,8 @@ def _serialize_run(args: Arguments, key: str | None) -> str:
     return requests.serialize_run(requests.build_run_request({"args": dict(args)}, key=key))
 
 
-def _shrink(nodes: dict[str, Json], encoder: Encoder) -> dict[str, Json]:
+def _shrink(nodes: dict[str, Json], encoder: Encoder, free_bytes: int) -> dict[str, Json]:
     """Return encoded arguments that fit into a message. The largest ones are stored, as are those that are too deep."""
-    free_bytes = _MAX_INLINE_BYTES
     kept = {}
     for name in sorted(nodes, key=lambda name: len(dump_json(nodes[name]))):
         kept[name] = encoder.shrink(nodes[name], free_bytes)

@@ -15,6 +15,9 @@ import re
 from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
+from warrener.sdk.credentials import SECRET_PARAM_PATTERN, SECRET_WORD, is_credential_name
+from warrener.sdk.encoding import ENCRYPTED_TEXT_PATTERN
+
 _URL_PASSWORD_REGEX = r"""
     (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
     (?: [^\s/@]++
@@ -111,8 +114,6 @@ def is_secret_reference(text: str) -> bool:
     )
 
 
-_SECRET_WORD = r"secret(?!(?:e[sd]?|ions?|ory|omes?|ases?|ing|agogues?|ary|aries)(?![a-z]))"  # noqa: S105
-"""Matches `secret`, except in some whole words, such as `secreted` and `secretome`."""
 _NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,20})?(?:e[-+]?[0-9]{1,3})?"
 
 # These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
@@ -122,7 +123,7 @@ _SECRET_PATTERN = re.compile(
     _URL_PASSWORD_REGEX
     + rf"""
     | (?!tokens["']?\s{{0,3}}[=:]\s{{0,3}}{_NUMBER}(?![\w.-]))  # This is a count.
-      (?P<name>(?:password|passwd|{_SECRET_WORD}|token|"""
+      (?P<name>(?:password|passwd|{SECRET_WORD}|token|"""
     + r"""(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
       (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
     | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
@@ -144,10 +145,6 @@ _URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
 
 It also matches a URL without a query, because a failed match would scan the same text again from each `://` in it.
 """
-_SECRET_PARAM_PATTERN = re.compile(
-    rf"passw(?:or)?d|passphrase|{_SECRET_WORD}|token|credential|webhook|(?:api|access|auth|private)[_-]?key",
-    re.IGNORECASE,
-)
 _URL_TERMINATORS = "])}>'`,.;\\…"
 """The characters at the end of a query that probably belong to the surrounding text, as in the name `get[URL]`."""
 REDACTED: Final = "***"
@@ -185,14 +182,14 @@ def redact_for_sharing(text: str) -> str:
 
 def is_credential_variable(name: str, value: str) -> bool:
     """Return whether the name or the value of an environment variable suggests that it grants access to something."""
-    words = {"KEY", "PASS", "PWD", "AUTH", "PAT", "DSN"}.intersection(name.upper().split("_"))
-    return bool(words or _SECRET_PARAM_PATTERN.search(name)) or redact_secrets(value) != value
+    return is_credential_name(name) or redact_secrets(value) != value
 
 
 def redact_param(name: str, text: str) -> str:
     """Redact the text of a parameter's value, or all of it if its name suggests a secret. A reference is not secret."""
     if is_secret_reference(text):
         return text
+    text = ENCRYPTED_TEXT_PATTERN.sub(REDACTED, text)
     if re.fullmatch(_NUMBER, text):  # It is a count or a rate, as for `max_tokens`.
         name = re.sub(r"(?i)tokens|token_?count|per_?token", "", name)
-    return REDACTED if _SECRET_PARAM_PATTERN.search(name) else redact_for_sharing(text)
+    return REDACTED if SECRET_PARAM_PATTERN.search(name) else redact_for_sharing(text)

@@ -36,12 +36,13 @@ from warrener.sdk import pickling
 from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.code_references import NOTEBOOK, reduce_code
 from warrener.sdk.conversion import get_module_name
-from warrener.sdk.encoding import CODE_ARGUMENT, FUNCTION_ARGUMENT, TAG, VALUE, VARIABLES_ARGUMENT
-from warrener.sdk.executor_calls import ExecutorCall, restore_proxy
-from warrener.sdk.introspection.signatures import bind_arguments
+from warrener.sdk.encoding import CODE_ARGUMENT, FUNCTION_ARGUMENT, VARIABLES_ARGUMENT, wrap_result
+from warrener.sdk.executor_calls import ChunkFunction, ExecutorCall, restore_proxy
+from warrener.sdk.introspection.signatures import bind_arguments, read_signature
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.job_protocol import COMMAND_LINE_FILE, EXECUTOR_SUFFIX, PICKLED_MODULE, get_python_tag
 from warrener.sdk.storage import ConstantStore, build_reference
+from warrener.sdk.values.secret_arguments import ArgumentSecrets, is_secret_name
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.variables import is_code, list_related_modules
 from warrener.sdk.watching.code_graph import CodeGraph
@@ -145,7 +146,8 @@ class CallEncoder:
             function = function.func
         with self._lock:
             try:
-                nodes = self._encode_arguments(function, args, kwargs)
+                secrets = ArgumentSecrets(self._key)
+                nodes = self._encode_arguments(function, args, kwargs, secrets)
                 code, fingerprint, graph = self._get_package(self._caller.code, nodes.get(VARIABLES_ARGUMENT, ()))
                 if graph is not None and (files := self._find_named_files(graph, function, args, kwargs)):
                     nodes[CODE_ARGUMENT] = {"files": map_leaves(files, escape)}
@@ -156,16 +158,18 @@ class CallEncoder:
         fields = {
             "function": f"{PICKLED_MODULE}:{get_python_tag()}{EXECUTOR_SUFFIX}",
             "fingerprint": fingerprint,
-            "kwargs": {name: {TAG: "result", VALUE: node} for name, node in nodes.items()},
+            "kwargs": secrets.hide(nodes, wrap_result),
         }
         name = re.sub(r"\W", "", getattr(function, "__name__", ""), flags=re.ASCII).strip("_")
         return EncodedCall(name[:_MAX_NAME_LENGTH] or "call", fields, code, values)
 
     def _encode_arguments(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], secrets: ArgumentSecrets
     ) -> dict[str, Json]:
         """Return the arguments of the job, including the hidden ones."""
-        encoder = Encoder(self._store, for_definition=True, secret_key=self._key, reduce=self._reduce)
+        _check_positional(secrets, function, args)
+        _check_positional(secrets, self._initializer, self._initargs)
+        encoder = Encoder(self._store, for_definition=True, secret_key=self._key, reduce=self._reduce, secrets=secrets)
         arguments = {"args": [*args], "kwargs": {**kwargs}, "initargs": [*self._initargs]}
         nodes = {name: encoder.encode(value, INLINE_ITEM_BYTES, name=name) for name, value in arguments.items()}
         self._caller.code += encoder.named_classes
@@ -273,3 +277,14 @@ class ValueSender:
         elif new := [digest for digest in contents if digest not in self._uploaded]:
             self._client.upload(Upload.from_contents({f"argument-{digest}": contents[digest] for digest in new}))
             self._uploaded.update(dict.fromkeys(new))
+
+
+def _check_positional(secrets: ArgumentSecrets, function: Any, args: Sequence[Any]) -> None:
+    """Find the positional arguments that are secret by the names of their parameters."""
+    with suppress(TypeError, ValueError, RecursionError):  # The call reports its own error, or there is no signature.
+        signature = read_signature(function)
+        if any(map(is_secret_name, signature.parameters)):
+            for call in args[0] if isinstance(function, ChunkFunction) else [args]:
+                for name, value in signature.bind_partial(*call).arguments.items():
+                    if is_secret_name(name):
+                        secrets.check_named(name, value)

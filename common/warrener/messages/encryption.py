@@ -12,6 +12,7 @@ to its project and name.
 
 from __future__ import annotations
 
+import hmac
 import os
 from base64 import b64decode, b64encode
 
@@ -24,10 +25,10 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 _NONCE_BYTES = 12
 
 
-def encrypt(key: str, project: str, name: str, value: str) -> str:
-    """Encrypt a secret with a symmetric key."""
+def encrypt(key: str, project: str, name: str, value: str, nonce: bytes = b"") -> str:
+    """Encrypt a secret with a symmetric key. A fixed `nonce` is safe only for a key that encrypts nothing else."""
     cipher = ChaCha20Poly1305(bytes.fromhex(key))
-    nonce = os.urandom(_NONCE_BYTES)
+    nonce = nonce or os.urandom(_NONCE_BYTES)
     return b64encode(nonce + cipher.encrypt(nonce, value.encode(), f"{project}/{name}".encode())).decode()
 
 
@@ -48,9 +49,18 @@ def get_public_key(private_key: str) -> str:
 
 def seal(public_key: str, project: str, name: str, value: str) -> str:
     """Encrypt a secret for the owner of a public key."""
-    ephemeral = os.urandom(32).hex()
+    return _seal(os.urandom(32).hex(), public_key, project, name, value)
+
+
+def seal_key(public_key: str, project: str, name: str, key: str) -> str:
+    """Seal a key in the same way each time, so that equal calls have equal definitions."""
+    ephemeral = hmac.digest(key.encode(), f"{public_key}/{project}/{name}".encode(), "sha256").hex()
+    return _seal(ephemeral, public_key, project, name, key)
+
+
+def _seal(ephemeral: str, public_key: str, project: str, name: str, value: str) -> str:
     sender = get_public_key(ephemeral)
-    return f"{sender}:{encrypt(_exchange(ephemeral, public_key, sender), project, name, value)}"
+    return f"{sender}:{encrypt(_exchange(ephemeral, public_key, sender), project, name, value, bytes(_NONCE_BYTES))}"
 
 
 def unseal(private_key: str, project: str, name: str, sealed: str) -> str:

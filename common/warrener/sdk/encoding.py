@@ -46,9 +46,11 @@ CHANGED_ARGUMENTS = "changed"
 """The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
 CODE_ARGUMENT = "__code__"
 """See `warrener.sdk.workflow_function.fingerprints`."""
+SECRETS_ARGUMENT = "__secrets__"
+"""See `warrener.sdk.values.secret_arguments`."""
 POSITIONAL_ARGUMENT = "*"
 """The argument of a call by name that has its positional arguments, which only the worker can name."""
-HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, CODE_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
+HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, CODE_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT, SECRETS_ARGUMENT)
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})
 FAILURE_DIR = "failure"
@@ -56,6 +58,8 @@ FAILURE_DIR = "failure"
 SECRET_MASK = "***"  # noqa: S105
 MIN_SECRET_PART_CHARS = 8
 """The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
+ENCRYPTED_TEXT_PATTERN = re.compile(r"encrypted:([0-9a-f]{64}:[A-Za-z0-9+/=]{1,200}):([A-Za-z0-9+/=]+)")
+"""Matches a secret in the parameters of a Python workflow: its sealed key, and its ciphertext."""
 PICKLE_MARK = 'pickle"'
 """Occurs in the JSON text of every value that contains a pickle."""
 
@@ -225,6 +229,11 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         return pairs if isinstance(pairs, str) else {k if isinstance(k, str) else json.dumps(k): v for k, v in pairs}
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError):  # Any job can forge a tag.
         return f"<{tag}>"
+
+
+def wrap_result(node: Any) -> dict[str, Any]:
+    """Mark an argument in a job's `kwargs` as a value that is already encoded."""
+    return {TAG: "result", VALUE: node}
 
 
 def wrap_templates(node: Any) -> Any:

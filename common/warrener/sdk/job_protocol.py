@@ -79,6 +79,8 @@ class _RequiredFields(TypedDict):
     """The keys of `warrener.sdk.state_encryption`. The first is that of the project."""
     secrets: list[str]
     """The names of the variables that have secrets."""
+    masks: Sequence[str]
+    """The secrets among the arguments. See `warrener.sdk.values.secret_arguments`."""
     run: str
     """The ID of the run."""
     journal: str

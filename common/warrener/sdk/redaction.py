@@ -21,11 +21,18 @@ _PREFIX_CHARS = 16
 
 
 class SecretRedactor:
-    """Replaces secrets with `***`, including their individual lines, escaped forms, and strings in JSON secrets."""
+    """Replaces secrets with `***`, including their individual lines, escaped forms, and strings in JSON secrets.
 
-    def __init__(self, values: Iterable[str]) -> None:
+    Args:
+        values: The secrets.
+        masks: The secrets among a call's arguments. They are replaced in texts too, but a result may contain them.
+    """
+
+    def __init__(self, values: Iterable[str], masks: Sequence[str] = ()) -> None:
+        values = [*values]
+        self._for_results = SecretRedactor(values) if masks else self
         # Match the longest values first, because one value may be a prefix of another.
-        hidden = {part for value in values if value for part in iter_secret_variants(value)}
+        hidden = {part for value in (*values, *masks) if value for part in iter_secret_variants(value)}
         self._values = sorted(hidden, key=len, reverse=True)
         self._by_first: dict[str, list[str]] = {}
         for value in self._values:
@@ -42,6 +49,8 @@ class SecretRedactor:
         return text[:-cut] + SECRET_MASK if cut >= MIN_SECRET_PART_CHARS else text
 
     def redact_json(self, value: Any) -> Any:
+        if self._for_results is not self:
+            return self._for_results.redact_json(value)
         if not self._pattern:
             return value
         if isinstance(value, str):

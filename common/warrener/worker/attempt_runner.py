@@ -74,6 +74,7 @@ class AttemptRunner:
         assignment = attempt.assignment
         result = attempt.result
         if result is not None:
+            result.message = assignment.redact(result.message) if assignment.redact else result.message
             is_exception = result.cause is FailureCause.ERROR and attempt.dispatch.task_kind is TaskKind.CALL
             if is_exception and (text := results.format_traceback_for_log(result.message)):
                 assignment.log("stderr", text)

@@ -43,6 +43,9 @@ from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.model.ids import AttemptRef, InstanceId
 from warrener.model.task_kinds import TaskKind
 from warrener.plugins import PluginGroup
+from warrener.sdk.encoding import SerializationError
+from warrener.sdk.redaction import SecretRedactor
+from warrener.sdk.values.secret_arguments import Revealed, has_secrets, reveal
 
 S = TypeVar("S", bound=BaseModel)
 
@@ -153,6 +156,21 @@ class AssignedAttempt:
         from warrener.messages.state_keys import decrypt_keys
 
         return decrypt_keys(await self.secrets_key.get(), self.dispatch.project, self.dispatch.secrets)
+
+    async def reveal_secrets(self) -> Revealed:
+        """Return the dispatch's spec with its secret arguments, which the attempt's messages then lack.
+
+        Raises:
+            TaskFailedError: With the cause `REJECTED`, if they cannot be decrypted.
+        """
+        if not has_secrets(self.dispatch.body):
+            return Revealed(self.dispatch.body, [])
+        try:
+            revealed = reveal(self.dispatch.body, await self.get_state_keys())
+        except SerializationError as error:
+            raise TaskFailedError(FailureCause.REJECTED, str(error)) from None
+        self.redact = self.redact or SecretRedactor(revealed.masks).redact_message
+        return revealed
 
     def parse_spec(self, model: type[S]) -> S:
         """Validate the task spec in the dispatch, whose templates are already rendered, against a model.

@@ -62,7 +62,7 @@ from warrener.files.patterns import (
 from warrener.files.workspace import iter_project_files
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
-from warrener.sdk.encoding import DEFAULT_PATH, drop_hidden_arguments, get_named_files
+from warrener.sdk.encoding import DEFAULT_PATH, SECRET_MASK, drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.workflows.command_words import (
@@ -757,7 +757,7 @@ class InputResolver:
 
     def _add_argument(self, name: str, *, is_path: bool, is_private: bool, is_fast: bool) -> None:
         """Add the files that an argument of a function names. In place, only a `Path` can name a directory."""
-        if not name or "\0" in name or len(name) > _MAX_PATH_LENGTH or is_url(name):
+        if not name or "\0" in name or len(name) > _MAX_PATH_LENGTH or is_url(name) or SECRET_MASK in name:
             return
         if ".." in name.split("/") and not is_private:
             name = os.path.abspath(Path(self._spec.directory or "/", name))

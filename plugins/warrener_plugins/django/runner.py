@@ -49,6 +49,7 @@ def create_queue_function(queue: str) -> TaskFunction[..., Any]:
     With `once`, the worker claims each attempt before it starts, so that a result's status and times are exact.
     """
     function: TaskFunction[..., Any] = warrener.task(worker=queue, once=True)(run_django_task)
+    vars(function)["has_public_arguments"] = True  # Django promises that any process can read them from a result.
     return function
 
 

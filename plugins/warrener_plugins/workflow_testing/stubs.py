@@ -38,6 +38,7 @@ from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.job_protocol import PICKLED_MODULE
+from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.worker.executor import AssignedAttempt
@@ -49,6 +50,7 @@ from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_plugins.workflow_testing.stub_files import StubFiles
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
+from warrener_services.job_submission.building.job_builder import decrypt_arguments
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.on_demand import OnDemandExecutor
 
@@ -299,7 +301,10 @@ class StubbingJobExecutor(JobExecutor):
         reader = SourceReader(self._files.access, None)
         found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, upload).resolve(missing_ok=True))
         call = self._call_command_stub if spec.function is None else self._call_function_stub
-        output = await call(assignment, spec, await self._check_out(dispatch, found.entries), directory)
+        keys = await assignment.get_state_keys()
+        add_keys(keys)
+        plain = decrypt_arguments(spec, keys)
+        output = await call(assignment, plain, await self._check_out(dispatch, found.entries), directory)
         if spec.directory is not None:
             await run_in_thread(self._stubs.files.add, directory, Path(spec.directory))
         await self._files.collect(assignment, empty, lambda _: None)

@@ -34,7 +34,7 @@ from warrener.local.run_summary import format_command_lines, read_command
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
 from warrener.messages.signing import read_keys
-from warrener.messages.state_keys import list_keys
+from warrener.messages.state_keys import list_spec_keys
 from warrener.model.ids import InstanceId
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import get_queue_target
@@ -50,6 +50,7 @@ from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.task_process.job import bind_positional, decode_argument, find_decorated
 from warrener.sdk.task_process.tracebacks import is_internal
+from warrener.sdk.values.secret_arguments import has_secrets, reveal
 from warrener.sdk.values.serialization import Decoder
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
@@ -238,26 +239,35 @@ def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any
         try:
             download_arguments(client, task.run, task.name, spec["kwargs"], Path(scratch))
             decoder = Decoder(ValueStore(scratch), may_import=is_own, trusts_all=is_own)
-            nodes = drop_hidden_arguments(spec["kwargs"])
+            has_keys = is_own and _add_server_keys(client, task, spec)
+            if has_secrets(spec) and not has_keys:
+                raise SerializationError("some are encrypted; run this command on the server's host")  # noqa: TRY301
+            nodes = drop_hidden_arguments(reveal(spec).body["kwargs"])
             kwargs = {name: decode_argument(plain, name, node, decoder) for name, node in nodes.items()}
             if is_own:  # The state of another user's task could make this process run any code.
-                _take_state(client, task, decoder.decode(spec["kwargs"].get(STATE_ARGUMENT, {})), spec)
+                _take_state(decoder.decode(spec["kwargs"].get(STATE_ARGUMENT, {})), has_keys=has_keys)
         except SerializationError as error:
             raise InvalidRequestError(f"the arguments of {task.name} cannot be loaded: {error}") from None
         args = bind_positional(function.function, getattr(plain, "__code__", None), kwargs)
         return _call_and_examine(partial(function.function, *args, **kwargs))
 
 
-def _take_state(client: Client, task: TaskDetailView, state: Mapping[str, Any], spec: Mapping[str, Any]) -> None:
-    """Give this process the state that a task has got from its caller. Only a server on this host has the keys here."""
+def _add_server_keys(client: Client, task: TaskDetailView, spec: Mapping[str, Any]) -> bool:
+    """Let this process decrypt what a task has got, if it can. Only a server on this host has the keys here."""
     session = client._connection.local_session  # noqa: SLF001
-    if session is not None and session.state_dir is not None:
-        keys_dir = Path(session.configuration.get("keys") or session.state_dir / "keys")
-        project = client.get_status(task.run, max_tasks=0).project
-        add_keys(list_keys(read_keys(keys_dir).claims, project, spec.get("state_key", "")))
-    elif state.keys() & {"values", "process"}:
-        raise SerializationError("the state of its caller is encrypted; run this command on the server's host")
-    else:
+    if session is None or session.state_dir is None:
+        return False
+    keys_dir = Path(session.configuration.get("keys") or session.state_dir / "keys")
+    project = client.get_status(task.run, max_tasks=0).project
+    add_keys(list_spec_keys(read_keys(keys_dir).claims, project, spec))
+    return True
+
+
+def _take_state(state: Mapping[str, Any], *, has_keys: bool) -> None:
+    """Give this process the state that a task has got from its caller."""
+    if not has_keys:
+        if state.keys() & {"values", "process"}:
+            raise SerializationError("the state of its caller is encrypted; run this command on the server's host")
         state = {"seeds": state.get("seeds", {})}
     apply_changes(state, is_private=False)
 

@@ -210,9 +210,10 @@ class OnDemandExecutor:
     ) -> Json:
         dispatch = assignment.dispatch
         assert processes.command is not None
+        body, masks = await assignment.reveal_secrets()
         request: JobRequest = {
             "function": cast("str", spec.reference),
-            "kwargs": spec.args,
+            "kwargs": body.get("args", {}),
             "code": str(processes.command.code_dir),
             "values": files.values_dir,
             "support": files.support_dir,
@@ -224,6 +225,7 @@ class OnDemandExecutor:
             "pickle_key": dispatch.pickle_key,
             "state_keys": await assignment.get_state_keys(),
             "secrets": [],
+            "masks": masks,
             "run": dispatch.run,
             "journal": ProjectWrites(self._stores.site).open_write_log(dispatch.chain_id).directory,
             "attempt": dispatch.ref.file_name,

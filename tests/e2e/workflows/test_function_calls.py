@@ -50,6 +50,12 @@ async def add(a: int, b: int = 0) -> int:
 
 
 @warrener.task(worker="sums")
+def is_hex(password):
+    print(password[:24])
+    return password.isalnum()
+
+
+@warrener.task(worker="sums")
 def note(name: str, n: int) -> int:
     with open(name, "a") as file:
         file.write(f"{n}\\n")
@@ -272,6 +278,26 @@ def test_call_raises_if_it_cannot_be_stored(client: Client, sums: Any, tmp_path:
         client.call(sums.add, b=1)
     with pytest.raises(ValueError, match="the argument a is a secret"):
         client.call(sums.add, SecretStr("password"))
+
+
+def test_passwords_in_calls_are_stored_nowhere(
+    client: Client, up: UpProcess, sums: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    password = os.urandom(12).hex()
+    monkeypatch.setenv("DB_PASSWORD", password)
+    assert client.call(sums.is_hex, password=password[::-1]).result(60)
+    assert client.call("sums.is_hex", password=password[::-1]).result(60)
+    assert client.call("sums.is_hex", password * 50_000).result(60)
+    error = client.submit_call(sums.breaks, [f"https://example.org/?key={password}"]).exception(60)
+    assert error.args == ("no such plot: https://example.org/?key=***",)
+    first = client.submit_call(sums.is_hex, [password], key="login")
+    monkeypatch.chdir(up.directory)  # Here the user has another key.
+    with Client(up.gateway) as other:
+        assert other.submit_call(sums.is_hex, [password], key="login").id == first.id
+    assert first.result(60)
+    assert first.logs() == "***\n"
+    contents = [path.read_bytes() for path in (up.directory / "state").rglob("*") if path.is_file()]
+    assert not any(one.encode() in content for content in contents for one in (password, password[::-1]))
 
 
 @pytest.mark.parametrize("size", [70_000, 900_000])

@@ -80,10 +80,16 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
 
     async def _store_call(self, call: PreparedCall) -> SubmittedRun:
         """Submit a call in a request of its own."""
+        request = build_raw_submission(await self._prepare_call(call), self._run_owner, [call.run])
+        return (await self._send(SubmitResponse, request)).runs[0]
+
+    async def _prepare_call(self, call: PreparedCall) -> str:
+        """Send what a call needs beforehand, and return its definition."""
         if call.upload is not None:
             await self.upload(call.upload)
-        request = build_raw_submission(call.function.definition, self._run_owner, [call.run])
-        return (await self._send(SubmitResponse, request)).runs[0]
+        if not call.state_key:
+            return call.function.definition
+        return call.with_sealed_key(await self._seal_once(call.state_key))
 
     @abstractmethod
     def _create_call(self, call: AsyncCall) -> CallHandle: ...

@@ -85,6 +85,8 @@ class HasRunId(Protocol):
 class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
+    _sealed_key: tuple[str, str | None, str] = ("", None, "")
+
     async def submit(
         self,
         /,
@@ -134,6 +136,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note,
             force=force, **extra,
         )  # fmt: skip
+        run_request = await self._encrypt_request(workflow, run_request)
         owner = owner or await self._find_run_owner()
         run = await self._submit_run(serialize_definition(workflow), owner, run_request)
         warn_of_undeliverable(run.note.splitlines())
@@ -166,6 +169,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             requests = [*map(validate_run_request, runs)]
             for project in {request.project for request in requests}:
                 workflow = await self._prepare_file(source, [request.params for request in requests], project)
+        runs = [await self._encrypt_request(workflow, validate_run_request(run)) for run in runs]
         owner = owner or await self._find_run_owner()
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner, runs=runs))
         warn_of_undeliverable(response.runs[0].note.splitlines())
@@ -316,6 +320,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             ChoiceRequiredError: If there are two readings, and none was chosen. It lists the `choices`.
             ConflictError: If the run has not finished, or there is nothing to rerun.
         """
+        from warrener.client.secret_params import encrypt_params, find_secret_params
         from warrener.workflows.param_layers import merge_params, update_params
 
         if workflow is not None and is_python_workflow(workflow):
@@ -332,6 +337,10 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             param_sets = [merge_params(current.params, as_dict("params", params)), None]
             run = current.id
             workflow = await self._prepare_file(workflow, param_sets, current.project)
+        if params and find_secret_params(as_dict("params", params)):
+            current = await self.get_status(run, max_tasks=0)
+            definition = await self._load_run_definition(current) if workflow is None else load_definition(workflow)
+            params = await encrypt_params(definition, params, partial(self._seal_once, project=current.project))
         return await self._send_command(
             "rerun",
             run,
@@ -608,6 +617,22 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         except NotFoundError:
             return {}
         return found.definition or {}
+
+    async def _encrypt_request(self, workflow: WorkflowSource, run: RunRequest) -> RunRequest:
+        """Return the request for a run in which the secret parameters of a Python workflow are encrypted."""
+        if not (run.params and isinstance(workflow, Mapping)):
+            return run
+        from warrener.client.secret_params import encrypt_params
+
+        params = await encrypt_params(workflow, run.params, partial(self._seal_once, project=run.project))
+        return run if params is run.params else run.model_copy(update={"params": params})
+
+    async def _seal_once(self, key: str, *, project: str | None = None) -> str:
+        """Return the result of `seal_state_key`, without another request for the latest key."""
+        latest = self._sealed_key
+        if latest[:2] != (key, project):
+            latest = self._sealed_key = key, project, await self.seal_state_key(key, project=project)
+        return latest[2]
 
     async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))

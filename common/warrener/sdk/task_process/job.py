@@ -100,7 +100,7 @@ class FunctionCall:
         self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
         self.sources = PackageSources(self._code, {})
         self.is_retryable = True
-        self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
+        self.secrets = [*(os.environ.get(name, "") for name in request["secrets"]), *request.get("masks", ())]
         self._returned: list[str] = []
         self._inputs: list[str] = []
         self._hidden: dict[str, dict[str, Any]] = {}
@@ -341,7 +341,7 @@ class FunctionCall:
         """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""
         from warrener.sdk.exceptions import encode_exception
 
-        return encode_exception(error, traceback_text, self.create_encoder(store), secrets=self._secrets)
+        return encode_exception(error, traceback_text, self.create_encoder(store), secrets=self.secrets)
 
     def create_encoder(self, store: ValueStore, capture_path: Callable[[Any], Any] = lambda _: None) -> Encoder:
         """Return the encoder for what the function returns or raises."""

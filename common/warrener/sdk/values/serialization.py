@@ -43,6 +43,7 @@ from warrener.sdk.encoding import (
 from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer, build_reference, hash_tree
 from warrener.sdk.values import arrays
+from warrener.sdk.values.secret_arguments import ArgumentSecrets, decrypt_file, is_secret_name
 
 INLINE_BYTES = 32 * 1024
 """The approximate size above which the result of a task is stored in a file."""
@@ -63,6 +64,7 @@ _MAX_FIELDS = 200
 _UNSAFE_TEXT = re.compile("[\0\ud800-\udfff]")
 _IDENTITY_PATTERN = re.compile(rb'("value":")[0-9a-f]{64}("[^{}]*),"identity":"([0-9a-f]{64})"')
 """Matches the two digests of a reference in JSON text. It cannot match inside a string, where quotes are escaped."""
+_JSON_FORMATS = ("json", "lines")
 _SEQUENCES = {tuple: "tuple", set: "set", frozenset: "frozenset", collections.deque: "deque"}
 _MAPPINGS: dict[type, str] = {
     dict: "dict",
@@ -104,6 +106,7 @@ class Encoder:
         pickle_key: Signs the pickles.
         secret_key: Encrypts the pickles that hold a secret. None refuses them, because they would be stored plainly.
         reduce: See `warrener.sdk.pickling.dump`.
+        secrets: Is told about each text, if the values are the arguments of a call.
 
     Attributes:
         named_classes: The classes to which the encoded values refer by name, outside their pickles.
@@ -119,7 +122,11 @@ class Encoder:
         pickle_key: str = "",
         secret_key: str | None = "",
         reduce: Callable[[Any], Any] = lambda _: NotImplemented,
+        secrets: ArgumentSecrets | None = None,
     ) -> None:
+        self._secrets = secrets
+        self._is_named = False
+        """Whether the value that is being encoded stands under a name that suggests a secret."""
         self.named_classes: set[type] = set()
         self._reduce = reduce
         self._store = store
@@ -131,13 +138,16 @@ class Encoder:
         self._has_identities = False
         self._get_class_name = functools.cache(_find_class_name)
 
-    def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
+    def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value", parameter: str = "") -> Any:
         """Return the JSON form of a value, with about `limit` bytes at most. `name` is used in errors.
+
+        `parameter` is the name under which a function gets the value.
 
         Raises:
             SerializationError: If a part of the value cannot even be pickled.
             OSError: If a file cannot be written.
         """
+        self._is_named = self._secrets is not None and is_secret_name(parameter)
         try:
             try:
                 node, _ = self._encode(value, limit)
@@ -151,12 +161,16 @@ class Encoder:
 
     def shrink(self, node: Any, limit: int) -> Any:
         """Return an encoded value, or a reference to it if it has more than `limit` bytes."""
-        return node if len(_dump(node)) <= limit and not _is_too_deep(node) else self._store_node(node)[0]
+        text = _dump(node)
+        size = len(_restore_identities(text.encode())) if IDENTITY in text else len(text)
+        self._has_identities |= size != len(text)
+        return node if size <= limit and not _is_too_deep(node) else self._store_node(node)[0]
 
     def _encode(self, value: Any, limit: int) -> Sized:  # noqa: PLR0911 - one case for each JSON type
         kind = type(value)
         if kind is str:
-            return self._encode_text(value, limit)
+            is_secret = self._secrets is not None and self._secrets.check(value, is_named=self._is_named)
+            return self._encode_text(value, limit, is_secret=is_secret)
         if kind is int:
             if -_MAX_SAFE_INTEGER < value < _MAX_SAFE_INTEGER:
                 return value, len(str(value)) + 1
@@ -175,21 +189,35 @@ class Encoder:
         except SerializationError as error:
             raise _UnsupportedError(f"cannot be passed on: {error}") from None
 
-    def _encode_text(self, text: str, limit: int) -> Sized:
+    def _encode_named(self, name: Any, value: Any, limit: int) -> Sized:
+        """Encode the value of a key or a field."""
+        if self._secrets is None or self._is_named or type(name) is not str or not is_secret_name(name):
+            return self._encode(value, limit)
+        self._is_named = True
+        try:
+            return self._encode(value, limit)
+        finally:
+            self._is_named = False
+
+    def _encode_text(self, text: str, limit: int, *, is_secret: bool = False) -> Sized:
         size = len(_quote(text)) + 1 if len(text) <= limit else len(text)
         if size > max(limit, _REFERENCE_BYTES):
             chunks = (text[start : start + CHUNK_BYTES] for start in range(0, len(text), CHUNK_BYTES))
-            return self._write("text", lambda file: file.writelines(c.encode("utf-8", "surrogatepass") for c in chunks))
+            encoded = (chunk.encode("utf-8", "surrogatepass") for chunk in chunks)
+            return self._write("text", lambda file: file.writelines(encoded), is_secret=is_secret)
         if self._is_safe(text):
             return text, size
         escaped = _quote(text).replace("{", "\\u007b")
+        if is_secret and self._secrets is not None:
+            self._secrets.add_encoded(escaped)
         return {TAG: "escaped", VALUE: escaped}, len(_quote(escaped)) + 30
 
     def _is_safe(self, text: str) -> bool:
         return not (_UNSAFE_TEXT.search(text) or (self._for_definition and ("{{" in text or "{%" in text)))
 
     def _tag(self, tag: str, value: Any, limit: int, **details: Any) -> Sized:
-        return _wrap(tag, self._encode(value, limit), **details)
+        is_text = type(value) is str  # That of a path or a date is no text argument.
+        return _wrap(tag, self._encode_text(value, limit) if is_text else self._encode(value, limit), **details)
 
     def _encode_items(
         self, items: Iterable[Any], limit: int, encode: Callable[[Any, int], Sized] | None = None
@@ -213,7 +241,7 @@ class Encoder:
         for node, item_size in encoded:
             nodes.append(node)
             size += item_size
-            if size > limit and not self._for_definition:
+            if size > limit and not self._for_definition and self._secrets is None:  # Any item may be a secret.
                 break
         if size <= limit or self._has_placeholder(nodes):
             return nodes, size
@@ -231,7 +259,7 @@ class Encoder:
                 is_pickled = is_pickled or (PICKLE_MARK in line and has_pickle(node))
                 file.write(line.encode() + b"\n")
 
-        reference, size = self._write("lines", write)
+        reference, size = self._write("lines", write, is_secret=bool(self._secrets))
         return build_reference(
             reference[VALUE], "lines", length=length, nested=is_nested, has_pickle=is_pickled,
             identity=reference.get(IDENTITY),
@@ -247,7 +275,7 @@ class Encoder:
     def _encode_pair(self, pair: tuple[Any, Any], limit: int) -> Sized:
         try:
             (key, key_size) = self._encode(pair[0], limit)
-            (item, item_size) = self._encode(pair[1], limit)
+            (item, item_size) = self._encode_named(*pair, limit)
         except _UnsupportedError as error:
             error.place.append(f"[{pair[0]!r:.60}]")
             raise
@@ -258,8 +286,10 @@ class Encoder:
         sizes = {}
         total = 2
         for key, item in fields.items():
+            if self._secrets is not None:
+                self._secrets.check(key, is_named=False)
             try:
-                nodes[key], sizes[key] = self._encode(item, limit)
+                nodes[key], sizes[key] = self._encode_named(key, item, limit)
             except _UnsupportedError as error:
                 error.place.append(place.format(key))
                 raise
@@ -276,19 +306,25 @@ class Encoder:
         nested = any(iter_references(node))
         is_list = isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
-        details = {"length": is_list and len(node), "nested": nested}
+        details: dict[str, Any] = {"length": is_list and len(node), "nested": nested}
         details["has_pickle"] = PICKLE_MARK in text and has_pickle(node)
+        details["is_secret"] = bool(self._secrets)
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
 
-    def _write(self, value_format: str, writer: Writer, **details: Any) -> Sized:
-        if self._has_identities and value_format in ("json", "lines"):
-            return self._write_data(value_format, _collect(writer), **details)
+    def _write(self, value_format: str, writer: Writer, *, is_secret: bool = False, **details: Any) -> Sized:
+        if is_secret or (self._has_identities and value_format in _JSON_FORMATS):
+            return self._write_data(value_format, _collect(writer), is_secret=is_secret, **details)
         return build_reference(self._store.write(writer), value_format, **details), _REFERENCE_BYTES
 
-    def _write_data(self, value_format: str, data: bytes, *, plain: bytes | None = None, **details: Any) -> Sized:
+    def _write_data(
+        self, value_format: str, data: bytes, *, plain: bytes | None = None, is_secret: bool, **details: Any
+    ) -> Sized:
         """Store some content so that keys see only its `plain` form, and those of the values to which it refers."""
         if plain is None:
-            plain = _IDENTITY_PATTERN.sub(rb"\g<1>\3\2", data)
+            plain = _restore_identities(data) if value_format in _JSON_FORMATS else data
+        if is_secret and self._secrets is not None and self._secrets.key:
+            data = self._secrets.encrypt_file(data, is_nested=value_format in _JSON_FORMATS)
+            self._secrets.add_encoded(_hash(plain))
         if plain != data:
             details[IDENTITY] = _hash(plain)
             self._has_identities = True
@@ -301,16 +337,24 @@ class Encoder:
         children = node.values() if isinstance(node, dict) else node
         return isinstance(node, Placeholder) or any(map(self._has_placeholder, children))
 
-    def _encode_binary(self, value_format: str, writer: Writer, size: int, limit: int) -> Sized:
+    def _encode_binary(
+        self, value_format: str, writer: Writer, size: int, limit: int, *, is_secret: bool = False
+    ) -> Sized:
         if size < limit // 2:
             text = binascii.b2a_base64(_collect(writer), newline=False).decode()
             if len(text) <= limit:
+                if is_secret and self._secrets is not None:
+                    self._secrets.add_encoded(text)
                 return {TAG: value_format, VALUE: text}, len(text) + 30
-        return self._write(value_format, writer)
+        return self._write(value_format, writer, is_secret=is_secret)
+
+    def _is_secret_data(self, data: bytes) -> bool:
+        return self._secrets is not None and self._secrets.check_data(data, is_named=self._is_named)
 
     def _encode_other(self, value: Any, kind: type, limit: int) -> Sized:  # noqa: PLR0911 - one case for each kind
         if kind is bytes or kind is bytearray:
-            sized = self._encode_binary("bytes", lambda file: file.write(value), len(value), limit)
+            is_secret = self._is_secret_data(value)
+            sized = self._encode_binary("bytes", lambda file: file.write(value), len(value), limit, is_secret=is_secret)
             return sized if kind is bytes else _wrap("bytearray", sized)
         if kind in _SEQUENCES:
             # The order of a set differs between processes, but equal values must give equal cache keys.
@@ -365,12 +409,21 @@ class Encoder:
             if self._for_definition:
                 details[PLAIN_DIGEST] = _hash(self._sign(data))
             stored = encrypt(self._secret_key, stored)
+        is_secret = not has_secret and (self._has_secret_attribute(value) or self._is_secret_data(data))
         if limit == 0 and stored is not data and PLAIN_DIGEST not in details:
-            node, size = self._write_data("pickle", self._sign(stored), plain=self._sign(data))
+            node, size = self._write_data("pickle", self._sign(stored), plain=self._sign(data), is_secret=is_secret)
         else:
             parts = pickling.sign(self._pickle_key, stored), stored
-            node, size = self._encode_binary("pickle", lambda file: file.writelines(parts), len(stored), limit)
+            node, size = self._encode_binary(
+                "pickle", lambda file: file.writelines(parts), len(stored), limit, is_secret=is_secret
+            )
         return {**node, **details}, size + len(name) + 12
+
+    def _has_secret_attribute(self, value: Any) -> bool:
+        if self._secrets is None or type(attributes := getattr(value, "__dict__", None)) is not dict:
+            return False
+        texts = [(str(name), item) for name, item in attributes.items() if type(item) is str]
+        return any([self._secrets.check(text, is_named=is_secret_name(name)) for name, text in texts])  # noqa: C419 - each is remembered
 
     def _sign(self, data: bytes) -> bytes:
         return pickling.sign(self._pickle_key, data) + data
@@ -415,6 +468,11 @@ def _collect(writer: Writer) -> bytes:
     buffer = io.BytesIO()
     writer(buffer)
     return buffer.getvalue()
+
+
+def _restore_identities(text: bytes) -> bytes:
+    """Do to the JSON text of a value what `drop_encryption` does with `IDENTITY`."""
+    return _IDENTITY_PATTERN.sub(rb"\g<1>\3\2", text)
 
 
 def _hash(data: bytes) -> str:
@@ -573,14 +631,15 @@ class Decoder:
     def _load(self, reference: dict[str, Any]) -> Any:
         value_format = reference.get("format")
         path = self._store.locate(reference)
-        with open(path, "rb") as file:
+        with open(path, "rb") as stored:
+            file = io.BytesIO(decrypt_file(stored.read())) if IDENTITY in reference else stored
             if value_format == "pickle":
                 is_constant = bool(self._trusted_dir) and path.startswith(os.path.realpath(self._trusted_dir) + os.sep)
                 return pickling.load(file.read(), self._pickle_key, is_trusted=self._trusts_all or is_constant)
             if value_format == "json":
                 return self._parse(file.read())
             if value_format == "text":
-                return _read_text(file)
+                return _read_text(file) if file is stored else file.read().decode("utf-8", "surrogatepass")
             if value_format != "lines":
                 return _read_binary(value_format, file)
             items = []

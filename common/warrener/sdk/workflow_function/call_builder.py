@@ -90,7 +90,9 @@ class CallBuilder:
             self._keep_originals(call, given, is_private=bool(options.get("private_arguments")))
         self._originals.check(given, f"passes the unchanged original to {call.name}")
         futures = list[Future[Any]]()
-        call.arguments = self._values.encode_arguments(given, futures.append, is_stored=call.kind == "task")
+        call.arguments = self._values.encode_arguments(
+            given, futures.append, is_stored=call.kind == "task", is_call=True
+        )
         if call.kind == "task":
             self._state.add_to_task(call, options, values, [future.call for future in futures])
         replace_futures(options, futures.append)
@@ -146,7 +148,9 @@ class CallBuilder:
         if call.kind == "task" and request.options.get("worker"):
             call.fields = _build_worker_fields(builder, call)
         elif call.kind == "shell":
-            call.fields |= {**builder.build_job_fields(self._software), "shell": builder.build_script(request.subject)}
+            secrets = call.arguments["secrets"]
+            call.fields |= builder.build_job_fields(self._software)
+            call.fields |= {"shell": builder.build_script(request.subject, secrets), **secrets.build_command_fields()}
         else:  # A function is cached only on request.
             fields = builder.build_job_fields(self._software)
             fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})

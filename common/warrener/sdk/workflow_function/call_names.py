@@ -9,6 +9,8 @@ from contextlib import suppress
 from typing import Any
 
 from warrener.sdk.futures import Future, Request
+from warrener.sdk.introspection.signatures import bind_arguments
+from warrener.sdk.values.secret_arguments import find_secrets, is_secret_name
 from warrener.sdk.workflow_function.call_values import to_relative
 from warrener.sdk.workflow_function.calls import NotReadyError
 from warrener.sdk.workflow_function.task_fields import FieldBuilder, get_program_name, iter_leaves
@@ -29,11 +31,17 @@ class CallNames:
         calls: The names of the calls that have been made.
         get_prefix: Returns how the names of the executing workflow's calls start.
         resolve: Returns the value of a future for a placeholder, or raises `NotReadyError`.
+        is_recorded: Returns whether the history that is being replayed has a call with a name.
     """
 
     def __init__(
-        self, calls: Container[str], get_prefix: Callable[[], str], resolve: Callable[[Future[Any]], Any]
+        self,
+        calls: Container[str],
+        get_prefix: Callable[[], str],
+        resolve: Callable[[Future[Any]], Any],
+        is_recorded: Callable[[str], bool],
     ) -> None:
+        self._is_recorded = is_recorded
         self._calls = calls
         self._get_prefix = get_prefix
         self._resolve = resolve
@@ -51,9 +59,13 @@ class CallNames:
         """Return the name of a map, given the request for its first item."""
         return self.make_name(self._get_base_name(first))
 
-    def list_keys(self, requests: Sequence[Request], items: Sequence[Any]) -> list[str]:
-        """Return the key of each item of a map, for `make_item_name`."""
-        return _list_item_keys(items) or [self._get_output_key(request) or str(n) for n, request in enumerate(requests)]
+    def list_keys(self, name: str, requests: Sequence[Request], items: Sequence[Any]) -> list[str]:
+        """Return the key of each item of the map with a name, for `make_item_name`."""
+        keys = _list_item_keys(items)
+        # A replay keeps the names of the first execution, which may have known of no secret.
+        if keys and _has_secret(requests[0], items) and not any(self._is_recorded(f"{name}[{key}]") for key in keys):
+            keys = []
+        return keys or [self._get_output_key(request) or str(n) for n, request in enumerate(requests)]
 
     def make_name(self, preferred: str) -> str:
         """Return `preferred` for its first use, and then add `-2`, `-3` and so on."""
@@ -91,6 +103,17 @@ class CallNames:
     def _qualify(self, name: str) -> str:
         own = _INVALID_NAME_PATTERN.sub("-", name).strip("._-") or "task"
         return (self._get_prefix() + own)[-_MAX_NAME_LENGTH:]
+
+
+def _has_secret(first: Request, items: Sequence[Any]) -> bool:
+    """Return whether an item of a map is a secret text."""
+    arguments: Mapping[str, Any] = first.kwargs
+    if first.kind != "shell":
+        with suppress(TypeError):  # The call reports that itself.
+            arguments = bind_arguments(first.subject.function, first.args, first.kwargs)[0]
+    if isinstance(items[0], str) and any(is_secret_name(name) for name, one in arguments.items() if one is items[0]):
+        return True
+    return bool(find_secrets("\n".join(item for item in items if isinstance(item, str))))
 
 
 def _list_item_keys(items: Sequence[Any]) -> list[str]:

@@ -30,10 +30,12 @@ from warrener.sdk.encoding import (
     iter_references,
     strip_previews,
     to_readable,
+    wrap_result,
 )
 from warrener.sdk.futures import Future
 from warrener.sdk.state_encryption import get_job_key
 from warrener.sdk.storage import ConstantStore, ValueStore, build_reference
+from warrener.sdk.values.secret_arguments import ArgumentSecrets
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
 from warrener.sdk.variables import is_code
 from warrener.sdk.workflow_function.task_fields import escape, iter_leaves
@@ -138,12 +140,16 @@ class CallValues:
         directory: Where the large arguments are stored. The worker takes them from there after each turn.
         fetched_dir: Where the host puts the stored values of results.
         pickle_key: See `warrener.sdk.pickling`.
+        secret_key: Encrypts the secrets among the arguments. A dry run stores none, and needs no key.
 
     Attributes:
         provide_path: Is called when the function uses the path of a command's output.
     """
 
-    def __init__(self, host: ValueHost, directory: str, fetched_dir: str, pickle_key: str) -> None:
+    def __init__(
+        self, host: ValueHost, directory: str, fetched_dir: str, pickle_key: str, secret_key: str = ""
+    ) -> None:
+        self._secret_key = secret_key
         self._host = host
         self._fetched_dir = os.path.realpath(fetched_dir)
         self.pickle_key = pickle_key
@@ -171,11 +177,11 @@ class CallValues:
 
     def encode_arguments(
         self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *,
-        is_stored: bool, is_for_caller: bool = False,
+        is_stored: bool, is_for_caller: bool = False, is_call: bool = False,
     ) -> dict[str, Any]:  # fmt: skip
-        """Return the `nodes` of some arguments, their `paths`, stored `values` and `code`, and report their futures.
+        """Return the `nodes` of some arguments, their `paths`, stored `values`, `code` and `secrets`.
 
-        Unless `is_stored`, the result only serves to identify the call.
+        Their futures are reported. Unless `is_stored`, the result only serves to identify the call.
 
         Raises:
             SerializationError: If an argument cannot be passed on.
@@ -200,6 +206,7 @@ class CallValues:
             return {TAG: "file", VALUE: self._store.add_path(str(path), link=False)} if is_copy else None
 
         self._store.written = values = list[str]()
+        secrets = ArgumentSecrets(self._secret_key) if is_call else None
         encoder = Encoder(
             self._store if is_stored else ConstantStore(),
             get_placeholder=get_placeholder,
@@ -208,14 +215,16 @@ class CallValues:
             pickle_key=self.pickle_key,
             secret_key=get_job_key(is_for_caller=is_for_caller),
             reduce=note_code,
+            secrets=secrets,
         )
         nodes = {}
         for name, value in arguments.items():
             nodes[name] = encoder.encode(
-                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result"
+                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result", parameter=name
             )
         self._store.written = []
-        return {"nodes": nodes, "paths": paths, "values": values, "code": [*code.values(), *encoder.named_classes]}
+        found = [*code.values(), *encoder.named_classes]
+        return {"nodes": nodes, "paths": paths, "values": values, "code": found, "secrets": secrets}
 
     def store(self, data: bytes) -> dict[str, Any]:
         """Store some bytes for `add_hidden_arguments`, and return the reference to them."""
@@ -239,6 +248,8 @@ class CallValues:
     def describe(self, arguments: Mapping[str, Any]) -> str:
         """Return some encoded arguments as a short text."""
         nodes = _replace_tags(arguments["nodes"], lambda node: f"<{node[VALUE]}>" if node[TAG] == "future" else None)
+        if secrets := arguments["secrets"]:
+            nodes = {name: secrets.mask(node) for name, node in nodes.items()}
         return ", ".join(f"{name}={to_readable(node)!r:.80}" for name, node in nodes.items() if name[:2] != "__")
 
     def list_words(self, arguments: Mapping[str, Any]) -> list[str]:
@@ -268,11 +279,11 @@ class CallValues:
             return {TAG: "result", VALUE: strip_previews(result)}
 
         nodes = _replace_tags(arguments["nodes"], fill)
-        encoder = Encoder(self._store)
+        encoder = Encoder(self._store, secrets=arguments["secrets"])
         self._store.written = values
         nodes = {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items()}
         self._store.written = []
-        return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
+        return _escape_templates(arguments["secrets"].hide(nodes, wrap_result)), values
 
     # ── Results ──
 

@@ -149,7 +149,9 @@ class Driver:
         self._history = History(host, self._calls)
         self._coroutines = CoroutineScheduler(self._step, lambda: self._history.is_frozen, host.locate_caller)
         self._main = self._coroutines.main
-        self._call_names = CallNames(self._calls, lambda: self._coroutines.get_current().prefix, self._resolve)
+        self._call_names = CallNames(
+            self._calls, lambda: self._coroutines.get_current().prefix, self._resolve, self._history.lists_call
+        )
         self._files = CallFiles(host)
         self._cleanups = CleanupCalls(Driver._execute.__code__)
         self._originals = OutdatedOriginals(
@@ -293,7 +295,7 @@ class Driver:
             raise ValueError(f"max_parallel must be a positive integer, got {size!r}")
         name = self._call_names.name_map(first)
         window = MapWindow(size) if size else None
-        keys = self._call_names.list_keys(requests, items)
+        keys = self._call_names.list_keys(name, requests, items)
         calls = (
             self._add(request, self._call_names.make_item_name(name, key), name, window)
             for request, key in zip(requests, keys)  # noqa: B905 - Python 3.9

@@ -39,6 +39,7 @@ from warrener.sdk.caller.state import (
     take_import_values,
 )
 from warrener.sdk.conversion import find_object
+from warrener.sdk.credentials import CREDENTIALS
 from warrener.sdk.encoding import (
     FUNCTION_ARGUMENT,
     STATE_ARGUMENT,
@@ -94,8 +95,10 @@ class DriverProcess:
         self._streams = (os.dup(1), os.dup(2))
         self._is_muted = False
         self._values = CallValues(
-            self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
-        )
+            self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"],
+            next(iter(request["state_keys"]), ""),
+        )  # fmt: skip
+        CREDENTIALS.add(call.secrets)
         fingerprints = None
         if (graph := load_graph(request["code"])) is not None:
             project = None if request["is_private"] else cast("str", request["directory"])

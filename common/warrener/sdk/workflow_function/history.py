@@ -37,6 +37,7 @@ class History:
         self._host = host
         self._calls = calls
         self._entries = deque[Mapping[str, Any]]()
+        self._recorded_names = set[str]()
         self.position = 0
         self._ends = 0
         """How many of the entries that have been taken were ends."""
@@ -56,6 +57,7 @@ class History:
         """
         self._replayed = replayed
         for entry in entries:
+            self._recorded_names.update(recorded[0] for recorded in entry.get("calls", ()))
             self._entries.append(entry)
             if "cancelled_at" in entry:
                 self.cancelled_at = entry["cancelled_at"]
@@ -73,6 +75,10 @@ class History:
     def has_entries(self) -> bool:
         """Whether an entry is waiting to be taken."""
         return bool(self._entries)
+
+    def lists_call(self, name: str) -> bool:
+        """Return whether an entry that has been received has recorded a call."""
+        return name in self._recorded_names
 
     def take_entry(self) -> Mapping[str, Any]:
         """Advance by one entry, and return it."""

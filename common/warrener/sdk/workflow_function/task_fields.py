@@ -12,11 +12,13 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timedelta
 from difflib import get_close_matches
+from functools import partial
 from string import Formatter
 from typing import Any
 
 from warrener.sdk.futures import Future, replace_futures
 from warrener.sdk.options import Dataset, File, TaskOptions
+from warrener.sdk.values.secret_arguments import ArgumentSecrets, is_secret_name
 from warrener.sdk.values.serialization import to_plain_json
 
 ENVIRONMENT_OPTIONS = ("pip", "conda", "packages", "container")
@@ -224,8 +226,8 @@ class FieldBuilder:
             "old_outputs": get("old_outputs"),
         })  # fmt: skip
 
-    def build_script(self, command: str) -> str:
-        """Return the `shell` field for a command. Call this after `build_job_fields`."""
+    def build_script(self, command: str, secrets: ArgumentSecrets | None = None) -> str:
+        """Return the `shell` field for a command, without its `secrets`. Call this after `build_job_fields`."""
         files = {kind: _name_files(self.get_files(kind)) for kind in ("inputs", "outputs")}
         script = previous = plain = ""
         for literal, field, spec in iter_fields(command):
@@ -252,7 +254,10 @@ class FieldBuilder:
                         f"pass shlex.split(…) of it to split it, or write {{{field}:s}} to keep it as one word"
                     )
                 value = [value]
-            expressions = [f"{kind}[{quote(name)}]" for kind, name in named] or [_to_expression(value)]
+            shown = value
+            if secrets is not None and not named:
+                shown = map_leaves(value, partial(secrets.replace_word, is_named=is_secret_name(field)))
+            expressions = [f"{kind}[{quote(name)}]" for kind, name in named] or [_to_expression(shown)]
             texts = [str(leaf) for leaf in iter_leaves(value)]
             self.words.update(texts)
             script += " ".join(f"{{{{ {expression} }}}}" for expression in expressions)
@@ -362,6 +367,13 @@ def _to_expression(plain: Any) -> str:
         return f"[{', '.join(map(_to_expression, plain))}]"
     # In a script, a bare string with braces would be part of the script instead of a value.
     return f"({quote(plain)} | string)" if isinstance(plain, str) and {"{", "}"} & {*plain} else quote(plain)
+
+
+def restore_words(script: str, words: Mapping[str, str]) -> str:
+    """Return the result of `build_script` with the words for which it has stand-ins."""
+    for stand_in, word in words.items():
+        script = script.replace(quote(stand_in), _to_expression(word))
+    return script
 
 
 def _name_files(files: Any) -> dict[str, Any]:

@@ -8,6 +8,7 @@ the common fields, a request has:
     pickle_key     see `warrener.sdk.pickling`
     trusts_caller  whether all pickles among the arguments may be loaded
     state_keys     see `warrener.sdk.state_encryption`
+    masks          the secrets among the arguments
     is_item        whether the call is an item of a map
 """
 
@@ -98,7 +99,7 @@ class _Call(ServedCall):
             encoder = self._create_encoder(self._open_store(f"results/{FAILURE_DIR}"))
             limit = INLINE_ITEM_BYTES if "reference" in self._body else _EXCEPTION_BYTES
             text = results.format_traceback_for_log(failure.message)
-            answer["exception"] = encode_exception(error, text, encoder, limit=limit)
+            answer["exception"] = encode_exception(error, text, encoder, limit=limit, secrets=self.request["masks"])
         return answer, ""  # The worker adds the traceback in the message to the log.
 
     def _decode_arguments(self) -> dict[str, Any]:
@@ -135,7 +136,7 @@ class _Call(ServedCall):
             store,
             capture_path=partial(capture_copy, store),
             pickle_key=self.request["pickle_key"],
-            secret_key=next(iter(self.request["state_keys"]), None),
+            secret_key=next(iter(self.request["state_keys"]), None) if "reference" in self._body else None,
         )
 
 

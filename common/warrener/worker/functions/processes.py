@@ -123,7 +123,7 @@ class CallProcess:
         assignment = call.assignment
         if message.get("progress"):
             fraction, text = message["progress"]
-            text = sanitize_progress_message(text)
+            text = sanitize_progress_message(_redact(assignment, text))
             assignment.progress = update_progress(assignment.progress, fraction, text, time.monotonic())
         if "answer" in message:
             assignment.duration_s = message.get("seconds")
@@ -132,7 +132,7 @@ class CallProcess:
         elif "started" in message:
             assignment.timeout_start_s = min(assignment.timeout_start_s, asyncio.get_running_loop().time())
         elif "stream" in message:
-            assignment.log(message["stream"], message["text"])
+            assignment.log(message["stream"], _redact(assignment, message["text"]))
         elif message.get("is_blocking"):
             assignment.warning = assignment.failure_note = (
                 f"{assignment.dispatch.body['function']} blocks the event loop of all async functions of its worker; "
@@ -147,7 +147,13 @@ class CallProcess:
         """Give the output of child processes and compiled libraries to the oldest call, since it names no call."""
         unstopped = (call.assignment for call in self._calls.values() if call.assignment.stop_reason is None)
         if (assignment := next(unstopped, None)) is not None:
+            for call in self._calls.values():
+                text = _redact(call.assignment, text)
             assignment.log(stream, text, missing_bytes)
+
+
+def _redact(assignment: AssignedAttempt, text: str) -> str:
+    return text if assignment.redact is None else assignment.redact(text)
 
 
 class WorkerProcesses:

@@ -6,7 +6,7 @@ import asyncio
 import difflib
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from warrener.broker.base import Broker
@@ -94,7 +94,7 @@ class FunctionCallExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         version = self._worker.code.version
-        body = assignment.dispatch.body
+        body, masks = await assignment.reveal_secrets()
         name = str(body.get("function", ""))
         if name not in version.functions or not name.startswith(self._prefix):
             raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(name))
@@ -112,14 +112,15 @@ class FunctionCallExecutor:
         version.active_calls += 1
         try:
             if body.get("is_encoded") or body.get("has_json_result"):
-                return await self._call_with_files(assignment, version)
+                return await self._call_with_files(assignment, version, body, masks)
             return await self._call(assignment, version, {"body": body})
         finally:
             version.active_calls -= 1
 
-    async def _call_with_files(self, assignment: AssignedAttempt, version: CodeVersion) -> Json:
+    async def _call_with_files(
+        self, assignment: AssignedAttempt, version: CodeVersion, body: Mapping[str, Json], masks: list[str]
+    ) -> Json:
         dispatch = assignment.dispatch
-        body = dispatch.body
         files = CallFiles(self._stores or SiteFiles(assignment.site), assignment)
         request = {
             "body": body,
@@ -127,6 +128,7 @@ class FunctionCallExecutor:
             "pickle_key": dispatch.pickle_key,
             "trusts_caller": self._trusts_callers and not dispatch.is_confined and "reference" not in body,
             "state_keys": await assignment.get_state_keys(),
+            "masks": masks,
             "is_item": dispatch.is_item,
         }
         async with files.use():

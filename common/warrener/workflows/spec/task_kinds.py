@@ -550,6 +550,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """See `WorkflowFieldsSpec.state_key`."""
     caller_env: SkipJsonSchema[str] = ""
     """The variables that a workflow function has set for a command, encrypted. `env` has their digests."""
+    secret_words: SkipJsonSchema[str] = ""
+    """The secret values of a workflow function's command, encrypted. See `warrener.sdk.values.secret_arguments`."""
     gets_upstream: SkipJsonSchema[bool] = False
     """Whether all outputs of the upstream tasks are inputs, because a driver has selected these tasks."""
     python: SkipJsonSchema[str] = ""

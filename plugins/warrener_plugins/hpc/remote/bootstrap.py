@@ -48,6 +48,7 @@ _SHIPPED_MODULES = {
         "maintenance/site_cleanup.py",
         "runner/*.py",
         "sdk/__init__.py",
+        "sdk/credentials.py",
         "sdk/encoding.py",
         "sdk/watching/__init__.py",
         "sdk/watching/path_marks.py",

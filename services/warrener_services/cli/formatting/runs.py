@@ -31,7 +31,7 @@ from warrener.model.task_states import (
     get_active_state,
 )
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
-from warrener.sdk.encoding import VALUES_DIR, get_tag, to_readable
+from warrener.sdk.encoding import ENCRYPTED_TEXT_PATTERN, SECRET_MASK, VALUES_DIR, get_tag, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -107,7 +107,8 @@ def print_run(run: RunDetailView, display_names: Mapping[str, str] = {}) -> None
     if run.omitted:  # The table cannot show the states of all tasks.
         print_line(f"states   {format_state_counts(run)}")
     if run.params:
-        print_line(f"params   {format_one_line(json.dumps(run.params, ensure_ascii=False))}")
+        params = ENCRYPTED_TEXT_PATTERN.sub(SECRET_MASK, json.dumps(run.params, ensure_ascii=False))
+        print_line(f"params   {format_one_line(params)}")
     if run.tags:
         print_line(f"tags     {format_one_line(', '.join(run.tags), 400)}")
     if run.note:

@@ -16,9 +16,13 @@ from typing import Any, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import describe_value
+from warrener.messages.signing import ClaimTokenKey
+from warrener.messages.state_keys import list_spec_keys
 from warrener.model.package_changes import PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE, VARIABLES_ARGUMENT, drop_encryption
+from warrener.sdk.values.secret_arguments import SECRET_WORDS, has_secrets, read_words, reveal
+from warrener.sdk.workflow_function.task_fields import restore_words
 from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
@@ -164,6 +168,8 @@ def compute_work_key(
     results: TaskResults,
     run: RunRow,
     upstream: Mapping[str, Sequence[str]],
+    *,
+    claims: ClaimTokenKey | None = None,
 ) -> WorkKey:
     """Compute the cache key of a task without its input files.
 
@@ -173,10 +179,13 @@ def compute_work_key(
         results: The upstream results that its templates refer to.
         run: The task's run.
         upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
+        claims: Decrypts its secret arguments, so that the key is the same as without encryption.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if an explicit key does not render to a usable value.
     """
+    if claims is not None and has_secrets(body):
+        unresolved_spec, body = _reveal(unresolved_spec, body, list_spec_keys(claims, run.project, body))
     cache = unresolved_spec["data"]["cache"]
     context = build_context(unresolved_spec, results)
     is_function_job = "function" in body and unresolved_spec["kind"] == TaskKind.JOB
@@ -218,6 +227,26 @@ def compute_work_key(
         if _PART_BY_FIELD[field] in parts:
             parts |= list_value_parts(_PART_BY_FIELD[field], body.get(field))
     return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
+
+
+def _reveal(
+    unresolved_spec: Mapping[str, Any], body: Mapping[str, Json], keys: Sequence[str]
+) -> tuple[Mapping[str, Any], Mapping[str, Json]]:
+    """Return both forms of a task's spec with its secret arguments."""
+    try:
+        revealed = reveal(body, keys).body
+        if SECRET_WORDS in body and "reads_resources" in unresolved_spec:
+            template = unresolved_spec["template"]
+            script = restore_words(template["shell"], read_words(body, keys))
+            unresolved_spec = {**unresolved_spec, "template": {**template, "shell": script}}
+    except (
+        ValueError,
+        TypeError,
+        LookupError,
+        AttributeError,
+    ):  # The worker reports that. The ciphertext is a safe key.
+        return unresolved_spec, body
+    return unresolved_spec, revealed
 
 
 def _get_code_argument(body: Mapping[str, Json]) -> Mapping[str, Json]:

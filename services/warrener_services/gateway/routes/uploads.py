@@ -38,7 +38,7 @@ from warrener.files.patterns import is_selected
 from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
-from warrener.messages.encryption import seal
+from warrener.messages.encryption import seal_key
 from warrener.messages.run_files import MAX_PIECE_BYTES
 from warrener.messages.signing import is_same_token
 from warrener.messages.state_keys import STATE_KEYS
@@ -87,7 +87,7 @@ async def seal_state_key(request: StateKeyRequest, project: ProjectDep, gateway:
     """Return a key in a form that only the project's jobs can use. Nothing is stored."""
     if (public_key := await gateway.read(lambda tx: tx.secrets.get_public_key())) is None:
         raise ConflictError("there is no key for a program's state before a scheduler has run; start one")
-    return SealedKeyView(sealed=seal(public_key, project, STATE_KEYS, request.key))
+    return SealedKeyView(sealed=seal_key(public_key, project, STATE_KEYS, request.key))
 
 
 @router.post("/missing", summary="Find the contents that must be uploaded")

@@ -53,6 +53,7 @@ from warrener_services.job_submission.building.inherited_env import InheritedEnv
 from warrener_services.job_submission.building.job_builder import (
     apply_default_image,
     build_job,
+    decrypt_arguments,
     decrypt_variables,
     get_checkpoint_dir,
 )
@@ -167,7 +168,7 @@ class JobStarter:
         if isinstance(self._target, EnvironmentProvidingTarget):
             inherited = self._inherited_env.select_overrides(inherited)
         job = await self._build(attempt, self.get_spec(assignment), attempt.isolation.select_env(inherited))
-        redactor = _use_redactor(assignment, job)
+        redactor = await _use_redactor(assignment, job)
         job = await self._add_command_settings(assignment, job)
         job = self._add_host_limits(assignment, job)
         job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
@@ -207,7 +208,7 @@ class JobStarter:
         except TaskFailedError:
             await await_uninterrupted(self._launcher.kill(handle, assignment.stop_reason or "revoked"))
             raise
-        redactor = _use_redactor(assignment, job)
+        redactor = await _use_redactor(assignment, job)
         job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
         assignment.parsed_spec = None
         await self._launcher.resume(assignment, job)
@@ -247,7 +248,8 @@ class JobStarter:
 
         def build() -> Job:
             keys = decrypt_keys(key, dispatch.project, dispatch.secrets)
-            command = attempt.kind.build_command(dispatch, decrypt_variables(spec, keys), keys)
+            plain = decrypt_arguments(decrypt_variables(spec, keys), keys)
+            command = attempt.kind.build_command(dispatch, plain, keys)
             directory = self._files.get_job_dir(dispatch, spec)
             site = self._files.host.site
             strace = attempt.isolation.find_tracer(env) if finds_tracer else ()
@@ -309,9 +311,10 @@ class JobStarter:
         return replace(job, max_suspension_s=self._max_suspension_s)
 
 
-def _use_redactor(assignment: AssignedAttempt, job: Job) -> SecretRedactor:
+async def _use_redactor(assignment: AssignedAttempt, job: Job) -> SecretRedactor:
     """Keep a job's secrets out of the messages of its attempt, and return what removes them from other texts."""
-    redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
+    masks = (await assignment.reveal_secrets()).masks
+    redactor = SecretRedactor(job.secrets.values(), masks) if job.secrets or masks else _NO_SECRETS
     assignment.redact = redactor.redact_message
     return redactor
 

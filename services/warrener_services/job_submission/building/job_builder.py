@@ -21,6 +21,8 @@ from warrener.messages.encryption import decrypt
 from warrener.model.ids import DEFAULT_PROJECT
 from warrener.model.trace_ids import TRACEPARENT_VARIABLE
 from warrener.sdk import state_encryption
+from warrener.sdk.encoding import SerializationError
+from warrener.sdk.values.secret_arguments import SECRET_WORDS, reveal
 from warrener.targets.attempt_creation import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
     AfterCommand,
@@ -186,6 +188,16 @@ def decrypt_variables(spec: JobSpec, keys: Sequence[str]) -> JobSpec:
     except (ValueError, TypeError) as error:
         raise TaskFailedError(FailureCause.REJECTED, f"cannot read the job's variables: {error}") from None
     return spec.model_copy(update={"env": spec.env | env})
+
+
+def decrypt_arguments(spec: JobSpec, keys: Sequence[str]) -> JobSpec:
+    """Return a spec with its secret arguments, or with the secret words of its command, or raise `TaskFailedError`."""
+    fields = {name: getattr(spec, name) for name in ("argv", "kwargs", "is_workflow_function", SECRET_WORDS)}
+    try:
+        revealed = reveal(fields, keys).body
+    except SerializationError as error:
+        raise TaskFailedError(FailureCause.REJECTED, str(error)) from None
+    return spec if revealed is fields else spec.model_copy(update={**revealed, "argv": tuple(revealed["argv"])})
 
 
 def _hide_repository(inherited: Mapping[str, str], directory: Path, attempt_dir: Path) -> Mapping[str, str]:

@@ -59,6 +59,7 @@ from warrener.sdk.encoding import (
 from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE, JobRequest, is_executor_call
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ValueStore
+from warrener.sdk.values.secret_arguments import reveal
 from warrener.sdk.watching.path_marks import UPDATE, WATCH
 from warrener.sdk.watching.write_log import UNCLEAR
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
@@ -154,6 +155,7 @@ class FunctionJobs:
             "pickle_key": dispatch.pickle_key,
             "state_keys": state_keys,
             "secrets": [*spec.secrets],
+            "masks": reveal(dispatch.body, state_keys).masks,
             "run": dispatch.run,
             "chain": dispatch.chain_id,
             "journal": self._get_journal_dir(dispatch),

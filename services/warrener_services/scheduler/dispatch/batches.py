@@ -21,7 +21,7 @@ from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
 from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, needs_keys
+from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, list_spec_keys, needs_keys
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.model import task_queues
 from warrener.model.attempt_progress import MAX_MESSAGE_LENGTH
@@ -347,7 +347,10 @@ def _encrypt_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> dict[st
     keys = tick.config.keys.claims
     found = {}
     if needs_keys(body):
-        found[STATE_KEYS] = encrypt_keys(keys, row.project, row.pool, body.get("state_key", ""))
+        # The user of an application must not have a parameter decrypted that was copied from another run.
+        with_parameters = row.policy.is_workflow_function and not tick.runs.read(row.run).is_application
+        state_keys = list_spec_keys(keys, row.project, body, with_parameters=with_parameters)
+        found[STATE_KEYS] = encrypt_keys(keys, row.project, row.pool, state_keys)
     has_secrets = any(reference.startswith(SECRET_PREFIX) for reference in references)
     for secret in tick.tx.secrets.list_all(row.project) if has_secrets else ():
         if SECRET_PREFIX + secret.name in references:

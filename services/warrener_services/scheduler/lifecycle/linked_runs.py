@@ -620,6 +620,7 @@ def _compute_key(
         tick.get_upstream_results(row.run, spec) if row.templated else {},
         tick.runs.read(row.run),
         upstream={} if row.policy.is_dynamic else _list_upstream(tick, row, until),
+        claims=tick.config.keys.claims,
     )
 
 

@@ -41,7 +41,7 @@ _HIDDEN_FIELDS = frozenset({
     "is_workflow_function",
     "file_layout", "results_dir", "published", "upstream_outputs", "companion_outputs", "reference", "is_async",
     "index_hint",
-    "awaited_files", "workflow_outputs", "value_types", "state_key", "caller_env",
+    "awaited_files", "workflow_outputs", "value_types", "state_key", "caller_env", "secret_words",
 })  # fmt: skip
 """The fields of a spec that are internal, or have a card of their own."""
 _ENDED_ATTEMPT_STATES: dict[str, tuple[str, str]] = {

@@ -115,7 +115,9 @@ def render_work(tick: Tick, task: CachedTask) -> tuple[dict[str, Json], Work]:
     """Return a task's rendered spec and its work. Raise `TaskFailedError` if a template cannot be rendered."""
     with tick.cpu.step(task.row):
         body = render_cached_spec(task.spec, task.results)
-        key = compute_work_key(task.spec, body, task.results, tick.runs.read(task.row.run), task.tickets)
+        key = compute_work_key(
+            task.spec, body, task.results, tick.runs.read(task.row.run), task.tickets, claims=tick.config.keys.claims
+        )
     return body, _build_work(tick, task, key)
 
 

@@ -1,0 +1,134 @@
+"""A password among the arguments of a call reaches its function, but no file of the state and no answer to a user."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import secrets
+import subprocess
+import sys
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.support.terminal import Terminal
+
+FLOW = """
+import os, subprocess, sys
+from dataclasses import dataclass
+from pathlib import Path
+from warrener import Executor, shell, task, workflow
+
+@dataclass
+class Login:
+    user: str
+    password: str
+
+class Connection:
+    def __init__(self, url):
+        self.url = url
+
+def read(name):
+    return Path(name).read_text()
+
+@task
+def connect(password):
+    print("connecting with", password)
+    return password == read("named")
+
+@task(cache=True)
+def fetch(url):
+    print("fetching", url)
+    subprocess.run(["true", url], check=True)
+    with open("fetched", "a") as file:
+        file.write("x")
+    return read("variable") in url
+
+@task
+def pay(settings, rows, connection):
+    with open("paid", "a") as file:
+        file.write("x")
+    return settings["logins"][0].password == read("named") and rows[-1] == connection.url
+
+@task
+def measure(text):
+    return len(text)
+
+@task
+def fail_once(password, url):
+    if not os.path.exists("fixed"):
+        raise RuntimeError(f"{url} refuses {password}")
+
+@workflow
+def flow(api_token: str):
+    url = f"https://example.org/data?key={os.environ['DB_PASSWORD']}"
+    print("starting with", api_token)
+    assert api_token == read("parameter")
+    assert connect(read("named")) and connect.options(worker="w")(read("named")) and fetch(url)
+    assert pay({"logins": [Login("me", read("named"))]}, [url + "x" * 5000, *[url] * 200], Connection(url))
+    assert measure.map([os.environ["DB_PASSWORD"], api_token, f"db://me:{read('literal')}@host"]) == [24, 24, 37]
+    assert connect.map([read("named"), "other"]) == [True, False]
+    command = 'echo {password} {url}; test {password} = "$(cat named)\\'" -a {cpus} = 1'
+    shell(command, password=read("named") + "'", url=url)
+    fail_once(read("named"), url)
+
+def check(password):
+    print(password)
+    return password == read("named")
+
+if __name__ == "__main__":
+    with Executor() as executor:
+        assert executor.submit(check, read("named")).result()
+        assert [*executor.map(check, [read("named")], chunksize=2)] == [True]
+"""
+
+
+@pytest.fixture
+def terminal(shared_server: Terminal, tmp_path: Path) -> Terminal:
+    return Terminal(tmp_path, shared_server.environment)
+
+
+def find_files(state: Path, passwords: list[str]) -> list[Path]:
+    """Return the files that have one of some passwords, also as Base64."""
+    forms = [one.encode() for one in passwords]
+    forms += [base64.b64encode(one[start : start + 21]) for one in forms for start in range(3)]
+    files = (path for path in state.rglob("*") if path.is_file())
+    return [path for path in files if any(form in path.read_bytes() for form in forms)]
+
+
+def read_answers(terminal: Terminal, run: str) -> str:
+    """Return what the API and the web pages say about a run and its tasks."""
+    socket = str(Path(terminal.environment["WARRENER_STATE"], "gateway.sock"))
+    with httpx.Client(transport=httpx.HTTPTransport(uds=socket), base_url="http://localhost") as client:
+        tasks = client.get(f"/api/v1/runs/{run}").raise_for_status().json()["tasks"]
+        pages = [f"/runs/{run}", *(f"/runs/{run}/tasks/{task['name']}" for task in tasks)]
+        details = (f"{page}/{part}" for page in pages[1:] for part in ("logs", "explanation"))
+        routes = [*pages, f"/runs/{run}/params", *details]
+        paths = [*pages, *(f"/api/v1{route}" for route in routes)]
+        return "".join(client.get(path).raise_for_status().text for path in paths)
+
+
+def test_passwords_are_nowhere_after_a_failure_and_a_rerun(terminal: Terminal, tmp_path: Path) -> None:
+    given = {name: secrets.token_hex(12) for name in ("named", "variable", "parameter", "literal")}
+    for name, password in given.items():
+        (tmp_path / name).write_text(password)
+    (tmp_path / "flow.py").write_text(FLOW)
+    state = Path(terminal.environment["WARRENER_STATE"])
+    terminal = Terminal(tmp_path, {**terminal.environment, "DB_PASSWORD": given["variable"]})
+
+    failed = terminal.run("run", "flow.py", "-p", f"api_token={given['parameter']}")
+    assert "https://example.org/data?key=*** refuses ***" in failed.stdout + failed.stderr
+    assert find_files(state, [*given.values()]) == []
+    first = json.loads(terminal.check_output("status", "last", "--json"))["id"]
+
+    (tmp_path / "fixed").touch()
+    assert "succeeded" in terminal.check_output("rerun", "last", "--watch")
+    second = json.loads(terminal.check_output("status", "last", "--json"))["id"]
+    assert (tmp_path / "paid").read_text() == (tmp_path / "fetched").read_text() == "x"
+    subprocess.run([sys.executable, "flow.py"], cwd=tmp_path, env=terminal.environment, check=True)
+    assert find_files(state, [*given.values()]) == []
+    answers = read_answers(terminal, first) + read_answers(terminal, second)
+    assert "connecting with ***" in answers
+    assert re.findall("|".join(given.values()), answers) == []
