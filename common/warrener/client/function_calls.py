@@ -198,7 +198,9 @@ class FunctionCallManager:
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
-                definition = await self._client._prepare_call(call)  # noqa: SLF001 - this module is part of the client
+                definition = call.function.definition
+                if call.upload is not None or call.state_key:
+                    definition = await self._client._prepare_call(call)  # noqa: SLF001 - a part of the client
                 run = await self._batcher.submit_text(definition, self._owner, call.run, self._cancel)
             except UnavailableError:
                 if self.has_connected:

@@ -27,6 +27,8 @@ async def encrypt_params(
     driver = tasks.get("workflow") if isinstance(tasks := definition.get("tasks"), dict) else None
     if not (isinstance(driver, dict) and driver.get("is_workflow_function") and find_secret_params(params)):
         return params
+    if "application" in definition:  # The scheduler decrypts no parameters for its runs.
+        return params
     from warrener.client.caller_key import get_caller_key
     from warrener.workflows.spec.params import parse_workflow_params, validate_layer
 

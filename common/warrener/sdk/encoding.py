@@ -60,6 +60,8 @@ MIN_SECRET_PART_CHARS = 8
 """The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
 ENCRYPTED_TEXT_PATTERN = re.compile(r"encrypted:([0-9a-f]{64}:[A-Za-z0-9+/=]{1,200}):([A-Za-z0-9+/=]+)")
 """Matches a secret in the parameters of a Python workflow: its sealed key, and its ciphertext."""
+OPTION_STRING_PATTERN = re.compile(r"\s*--?[^\s-]\S*\s+\S")
+"""Matches the start of text such as `-k 19`, which a program would misread if it got it as one argument."""
 PICKLE_MARK = 'pickle"'
 """Occurs in the JSON text of every value that contains a pickle."""
 

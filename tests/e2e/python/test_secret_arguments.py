@@ -14,6 +14,7 @@ import httpx
 import pytest
 
 from tests.support.terminal import Terminal
+from warrener import Client
 
 FLOW = """
 import os, subprocess, sys
@@ -132,3 +133,32 @@ def test_passwords_are_nowhere_after_a_failure_and_a_rerun(terminal: Terminal, t
     answers = read_answers(terminal, first) + read_answers(terminal, second)
     assert "connecting with ***" in answers
     assert re.findall("|".join(given.values()), answers) == []
+
+
+MEASURE = """
+import os
+from warrener import task, workflow
+
+@task
+def measure(text):
+    return len(text)
+
+@workflow(driver={"secrets": {"LOGIN": "db"}})
+def measure_all(password: str):
+    return measure(password), measure(f"login={os.environ['LOGIN']}")
+"""
+
+
+def test_stored_secret_and_later_parameters_are_stored_nowhere(terminal: Terminal, tmp_path: Path) -> None:
+    passwords = [secrets.token_hex(size) for size in (12, 13, 14, 15)]
+    state = Path(terminal.environment["WARRENER_STATE"])
+    (tmp_path / "flow.py").write_text(MEASURE)
+    assert terminal.run("admin", "set", "secret/db", typed=passwords[0]).returncode == 0
+    with Client(f"unix:{state}/gateway.sock") as client:
+        first = client.submit(tmp_path / "flow.py", {"password": passwords[1]})
+        assert first.result(60) == (26, 30)
+        started = client.start_run("measure_all", {"password": passwords[2]}, source_run=first.id)
+        assert client.get_run(started.id).result(60) == (28, 30)
+        client.rerun(first.id, params={"password": passwords[3]})
+        assert client.get_run("last").result(60) == (30, 30)
+    assert find_files(state, passwords) == []

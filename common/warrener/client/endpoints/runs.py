@@ -85,8 +85,6 @@ class HasRunId(Protocol):
 class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
-    _sealed_key: tuple[str, str | None, str] = ("", None, "")
-
     async def submit(
         self,
         /,
@@ -626,13 +624,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
 
         params = await encrypt_params(workflow, run.params, partial(self._seal_once, project=run.project))
         return run if params is run.params else run.model_copy(update={"params": params})
-
-    async def _seal_once(self, key: str, *, project: str | None = None) -> str:
-        """Return the result of `seal_state_key`, without another request for the latest key."""
-        latest = self._sealed_key
-        if latest[:2] != (key, project):
-            latest = self._sealed_key = key, project, await self.seal_state_key(key, project=project)
-        return latest[2]
 
     async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
+from functools import partial
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +12,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.client import api_models as api
 from warrener.client.endpoints.base import warn_of_undeliverable
+from warrener.client.endpoints.run_queries import RunQueryApi
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, as_dict, build_path, load_definition
 from warrener.formats.json_utils import Json
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
 
 
-class ScheduleApi(UploadApi):
+class ScheduleApi(RunQueryApi, UploadApi):
     """The client methods for deployed workflows, schedules and backfills."""
 
     async def deploy(
@@ -116,7 +118,8 @@ class ScheduleApi(UploadApi):
         Raises:
             NotFoundError: If the workflow is not deployed. This method can also raise the same errors as `submit`.
         """
-        body = {"by": self._owner, "params": as_dict("params", params), "key": key or token_hex(10)}
+        params = await self._encrypt_params(workflow, params, project)
+        body = {"by": self._owner, "params": params, "key": key or token_hex(10)}
         return await self._post(SubmittedRun, build_path("deployments", workflow, "trigger"), body, project=project)
 
     async def list_workflows(
@@ -177,11 +180,25 @@ class ScheduleApi(UploadApi):
         """
         body = {
             "by": self._owner,
-            "params": as_dict("params", params),
+            "params": await self._encrypt_params(workflow, params, project, source_run),
             "source_run": source_run,
             "key": key or token_hex(10),
         }
         return await self._post(SubmittedRun, build_path("workflows", workflow, "runs"), body, project=project)
+
+    async def _encrypt_params(
+        self, workflow: str, params: Mapping[str, Json] | None, project: str | None, source_run: str | None = None
+    ) -> Mapping[str, Json]:
+        """Return the parameters for a stored workflow, with the secret ones encrypted if it is written in Python."""
+        from warrener.client.secret_params import encrypt_params, find_secret_params
+
+        given = as_dict("params", params)
+        if not find_secret_params(given):
+            return given
+        if source_run is not None:
+            project = (await self.get_status(source_run, max_tasks=0)).project
+        found = await self.get_workflow(workflow, project=project, source_run=source_run, large_definition=True)
+        return await encrypt_params(found.definition or {}, given, partial(self._seal_once, project=project))
 
     async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50

@@ -44,6 +44,8 @@ _MAX_TOKEN_BYTES = 1024
 class UploadApi(InPlaceApi):
     """The client methods that upload files."""
 
+    _sealed_key: tuple[str, str | None, str] = ("", None, "")
+
     async def prepare(
         self,
         workflow: WorkflowSource,
@@ -186,6 +188,13 @@ class UploadApi(InPlaceApi):
         from warrener.api.uploads import SealedKeyView
 
         return (await self._post(SealedKeyView, "/uploads/state-key", {"key": key}, project=project)).sealed
+
+    async def _seal_once(self, key: str, *, project: str | None = None) -> str:
+        """Return the result of `seal_state_key`, without another request for the latest key."""
+        latest = self._sealed_key
+        if latest[:2] != (key, project):
+            latest = self._sealed_key = key, project, await self.seal_state_key(key, project=project)
+        return latest[2]
 
     def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:
         from warrener.client.project_environment import add_project_environment

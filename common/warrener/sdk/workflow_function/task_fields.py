@@ -16,6 +16,7 @@ from functools import partial
 from string import Formatter
 from typing import Any
 
+from warrener.sdk.encoding import OPTION_STRING_PATTERN
 from warrener.sdk.futures import Future, replace_futures
 from warrener.sdk.options import Dataset, File, TaskOptions
 from warrener.sdk.values.secret_arguments import ArgumentSecrets, is_secret_name
@@ -27,8 +28,6 @@ _FIELD_PATTERN = re.compile(r"([^\W\d]\w*)((?:\.\w+|\[[^\[\]]+\])*)")
 _ACCESSOR_PATTERN = re.compile(r"\.(\w+)|\[([^\[\]]+)\]")
 _PROGRAM_PATTERN = re.compile(r"^[ \t]*(?:\w+=\S*[ \t]+)*(?:[\w./-]*/)?([A-Za-z0-9][\w.-]*)", re.MULTILINE | re.ASCII)
 _WORD_PATTERN = re.compile(r"""[^\s'"<>|;&=(),`]+""")
-OPTION_STRING_PATTERN = re.compile(r"\s*--?[^\s-]\S*\s+\S")
-"""Matches the start of text such as `-k 19`, which a program would misread if it got it as one argument."""
 _BRACES_ADVICE = "write {{ and }} for literal braces"
 _HTTP_PREFIXES = ("http://", "https://")
 _UNNAMED_FILES = "files_"

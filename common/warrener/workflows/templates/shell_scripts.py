@@ -19,7 +19,7 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.files.patterns import is_recursive
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import describe_value, format_name
-from warrener.sdk.workflow_function.task_fields import OPTION_STRING_PATTERN
+from warrener.sdk.encoding import OPTION_STRING_PATTERN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import (

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.support.sampling import case_count
 from warrener.core.shell_and_paths import build_script_command
 from warrener.formats.json_utils import Json
-from warrener.sdk.workflow_function.task_fields import OPTION_STRING_PATTERN
+from warrener.sdk.encoding import OPTION_STRING_PATTERN
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
 from warrener.workflows.templates.shell_scripts import compile_script
