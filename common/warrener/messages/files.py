@@ -83,7 +83,7 @@ class TaskFiles(NamedTuple):
         left: For a cached function, the digest of the files that it has left in the project and of its outputs.
         touched_by: The run in which `--touch` has accepted these outputs, if the job has not computed them.
         unclear_input: An input that either a function or somebody else has changed while it ran.
-        values_digest: If it is not cached, covers only the variables and the URLs in `input_digest`, if there are any.
+        values_digest: Covers only the variables and the URLs in `input_digest`, if there are any.
     """
 
     outputs: _OptionalDigest = ""
@@ -174,8 +174,8 @@ class InputQuery(MessageModel):
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
     is_linked: bool = False
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
-    is_uncached: bool = False
-    """With `recorded`, whether repeating the task may do harm. Some changes are then only a `doubt`."""
+    has_side_effects: bool = False
+    """With `recorded`, whether repeating the task repeats uncached work. Some changes are then only a `doubt`."""
     lacks_script_files: bool = False
     """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
     has_narrow_inputs: bool = False

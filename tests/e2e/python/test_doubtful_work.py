@@ -26,6 +26,10 @@ def pay(name="token"):
     log({read})
 
 @task
+def ship():
+    log("shipped")
+
+@task
 def confirm():
     assert os.path.exists(b"../ready")
 
@@ -125,6 +129,15 @@ confirm()"""
     project.fail(READS["program"], body=body)
     assert "keys/token.txt changed since pay finished" in project.ask()
     assert "--choose keep-work" in project.ask()
+    assert project.rerun(*choice) == ledger
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("choice", "ledger"), [(KEEP, "old shipped"), (REPEAT, "old shipped new shipped")])
+def test_change_to_a_cached_call_repeats_no_later_work_unasked(project, choice, ledger):
+    project.fail(READS["program"], "cache=True", "pay()\nship()\nconfirm()")
+    project.renew("new")
+    assert "keys/token.txt changed since pay finished" in project.ask()
     assert project.rerun(*choice) == ledger
 
 

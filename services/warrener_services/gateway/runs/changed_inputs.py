@@ -28,7 +28,7 @@ from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import WORK_STATES, TaskRow
-from warrener_services.control_plane.runs.recorded_inputs import load_record_flags
+from warrener_services.control_plane.runs.finished_work import load_record_flags
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.tasks import render_task_spec
@@ -36,7 +36,6 @@ from warrener_services.gateway.runs.command_variables import list_unknown_variab
 from warrener_services.gateway.storage.site_files import NoWorkerError, SiteFileClient
 
 _MAX_NAMED_CHANGES = 3
-_MAX_EARLY_CHECKS = 500
 _STARTED_STATES = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, TaskState.DEFERRED)
 
 
@@ -88,17 +87,17 @@ async def describe_changed_inputs(
 
 
 async def find_doubts(gateway: GatewayContext, run: RunRow, work: Sequence[TaskRow]) -> dict[str, list[str]]:
-    """Return the changes that may have outdated the uncached `work` of a finished chain, each with the task names.
+    """Return the changes that may have outdated some `work` of a finished chain, each with the names of its tasks.
 
-    The linked run checks every task itself, so this skips what would take long, or what no worker can answer now.
+    The result is empty if no worker can answer now.
     """
 
     def list_checks(tx: Transaction) -> list[_Check]:
         jobs = [row for row in work if row.kind == TaskKind.JOB and parse_task_files(row.files).input_digest]
         checks = []
-        for row in jobs[:_MAX_EARLY_CHECKS]:
+        for row in jobs:
             if check := _build_check(tx, row, row.n, row.history_name if row.is_for_item else row.name):
-                fields = {"is_uncached": True, **load_record_flags(tx, row)}
+                fields = {"has_side_effects": True, **load_record_flags(tx, row)}
                 checks.append(check._replace(query=check.query.model_copy(update=fields)))
         return checks
 

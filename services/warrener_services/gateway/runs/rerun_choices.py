@@ -26,7 +26,7 @@ from warrener.formats.json_utils import Json
 from warrener.model.package_changes import describe_package_change
 from warrener.model.run_states import RerunChoice, RerunMode, RunState
 from warrener.model.task_kinds import TaskKind
-from warrener.model.task_states import HELPER_ROLES, TaskFlag, TaskRole, TaskState
+from warrener.model.task_states import TaskRole, TaskState
 from warrener.workflows.configuration_files import (
     CONFIGURATION_FIELD,
     Configuration,
@@ -37,13 +37,13 @@ from warrener.workflows.configuration_files import (
     read_configuration_files,
 )
 from warrener.workflows.param_layers import merge_params
-from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
 from warrener.workflows.spec.value_types import add_value_types
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.cleanups import list_cleanup_calls, list_cleanup_tasks
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.finished_work import is_uncached_work, list_cached_before_work
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
@@ -52,6 +52,7 @@ from warrener_services.gateway.runs.command_variables import list_unknown_variab
 
 _SELECTING_MODES = (RerunMode.FROM, RerunMode.ONLY)
 _MAX_NAMED_CAUSES = 5
+_MAX_EARLY_CHECKS = 500
 _OPPOSITES = (
     (RerunChoice.KEEP_WORK, RerunChoice.REPEAT_WORK),
     (RerunChoice.OLD_CONFIG, RerunChoice.NEW_CONFIG),
@@ -163,7 +164,7 @@ async def _list_doubtful_changes(gateway: GatewayContext, run: RunRow, definitio
     """Say which changes since a run may or may not have outdated its finished uncached work."""
 
     def load(tx: Transaction) -> tuple[list[TaskRow], dict[str, list[str]]]:
-        work = [*filter(_is_uncached_work, _iter_results(tx, [*reversed(tx.runs.list_chain(run))]))]
+        work = [*filter(is_uncached_work, _iter_results(tx, [*reversed(tx.runs.list_chain(run))]))]
         doubts = dict[str, list[str]]()
         for row in tx.tasks.list_by_run(run.id):
             if row.wait_state.undecided:
@@ -177,7 +178,10 @@ async def _list_doubtful_changes(gateway: GatewayContext, run: RunRow, definitio
         calls = [row.name for row in work if row.kind == TaskKind.JOB and "function" in row.spec.body]
         if calls and (change := describe_package_change(earlier, _get_locked_versions(definition))):
             doubts[change] = calls
-    doubts = doubts or await find_doubts(gateway, run, work)
+    if work and not doubts:
+        cached = await gateway.read(lambda tx: list_cached_before_work(tx, run.id))
+        # A linked run checks its uncached tasks itself, so a large one need not wait for all of that twice.
+        doubts = await find_doubts(gateway, run, [*work[:_MAX_EARLY_CHECKS], *cached])
     return [f"{doubt} since {format_list(names)} finished" for doubt, names in doubts.items()]
 
 
@@ -204,7 +208,7 @@ def _find_endangered_work(tx: Transaction, run: RunRow) -> tuple[list[str], list
         row.history_name if row.is_for_item else row.name
         for row in _iter_results(tx, chain)
         if not (row.run == started[0].run and (row.n in cleanups or row.parent in cleanups))
-        and _is_uncached_work(row)
+        and is_uncached_work(row)
         and (not row.attempt or (row.finished_at or end) <= end)  # A result without an attempt is older than its run.
     ]
     return [row.name for row in started], [*dict.fromkeys(work)]
@@ -241,19 +245,6 @@ def _iter_results(tx: Transaction, chain: Sequence[RunRow]) -> Iterator[TaskRow]
         cleanups = _find_cleanups(tx, member) if calls and member.state != RunState.SUCCEEDED else {}
         if member.repeats_work or any(row.n not in cleanups for row in calls):
             return
-
-
-def _is_uncached_work(row: TaskRow) -> bool:
-    """Return whether a linked run may reuse a task's result although a new run would execute the task."""
-    if row.state is not TaskState.SUCCEEDED or row.for_each or TaskFlag.OVERRIDDEN in row.flags:
-        return False
-    if row.policy.is_finally or row.policy.is_workflow_function or row.spec.cache is not None:
-        return False
-    if row.role in (*HELPER_ROLES, TaskRole.READER, TaskRole.PUBLISH):
-        return False
-    if row.kind == TaskKind.STAGE:  # No cleanup can reach what has been copied into the run.
-        return not is_incoming_stage(row.spec.fields)
-    return row.kind in (TaskKind.JOB, TaskKind.CALL)
 
 
 # ── Configuration files ─────────────────────────────────────────────────────────────────────────────────────

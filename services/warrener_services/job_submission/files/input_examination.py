@@ -586,7 +586,7 @@ class InputExaminer:
         if observed := [entry for entry in entries if entry.is_observed]:
             names = await run_in_thread(list, chain.observed.iter_changed(observed, spec.directory or "/", time_s))
             for name in names:
-                if not query.is_uncached or chain.is_remade(spec.directory, name):
+                if not query.has_side_effects or chain.is_remade(spec.directory, name):
                     return Difference(f"{name} changed")
             doubt = f"{names[0]} changed" if names else ""
         before = changes.by_name(entry for entry in entries if not entry.is_observed)
@@ -624,7 +624,7 @@ class InputExaminer:
             return Difference()
         # Version 0.4 has not recorded the values, so a change to them cannot be told from one to the software.
         has_new_values = recorded.values_digest != now.values_digest and not query.has_narrow_inputs
-        if not query.is_uncached or has_new_values:
+        if not query.has_side_effects or has_new_values:
             others = "a program, package, variable or object that it uses changed"
             return Difference(describe_file_change(old, new) or others)
 

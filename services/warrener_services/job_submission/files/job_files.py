@@ -237,13 +237,7 @@ class JobFiles(JobStorage):
             if spec.outputs
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
             context=json.dumps(
-                _Context(
-                    manifest,
-                    resolved.digest,
-                    warnings,
-                    _find_origins(resolved),
-                    "" if dispatch.is_cached else resolved.values_digest,
-                )
+                _Context(manifest, resolved.digest, warnings, _find_origins(resolved), resolved.values_digest)
             ),
         )
 

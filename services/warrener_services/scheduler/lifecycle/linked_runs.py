@@ -58,6 +58,7 @@ from warrener_services.control_plane.db.rows.cleanups import list_cleanup_calls
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
+from warrener_services.control_plane.runs.finished_work import list_cached_before_work
 from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.environments import pin_environment
@@ -342,12 +343,12 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         _record_difference(tick, row, reason)
         return True
     if isinstance(resolution, Examine):
-        request_input_digests(tick, row, body, earlier=earlier)
+        request_input_digests(tick, row, body, earlier=earlier, has_side_effects=_has_side_effects(tick, row, earlier))
     elif (call := row.wait_state.call) is not None and call.lost_file and row.kind != TaskKind.WAIT:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
         return True
-    elif (doubt := _find_doubt(tick, row, earlier) if is_checked else "") and earlier.spec.cache is not None:
+    elif (doubt := _find_doubt(tick, row, earlier) if is_checked else "") and not _has_side_effects(tick, row, earlier):
         _record_difference(tick, row, doubt)
         return True
     elif doubt and tick.runs.read(row.run).repeats_work is None:
@@ -358,6 +359,12 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         is_announced = _has_same_definition(tick, row, earlier)
         succeed_from_cache(tick, row, _build_hit(earlier), is_announced=is_announced)
     return False
+
+
+def _has_side_effects(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    """Return whether a task's predecessor is uncached, or comes before uncached work that a user wants to keep."""
+    runs = _list_earlier_runs(tick, tick.runs.read(row.run))
+    return earlier.spec.cache is None or any(earlier.n in one.kept for one in runs if one.run.id == earlier.run)
 
 
 def _find_doubt(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
@@ -468,7 +475,7 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
         return _History([], selected_by=selected_by)
     rows: list[TaskRow] = []
     repeats_work = run.repeats_work
-    for earlier_run, numbers in _list_earlier_runs(tick, run):
+    for earlier_run, numbers, _ in _list_earlier_runs(tick, run):
         earlier = tick.tasks.find(earlier_run.id, numbers.get(row.name if call is None else call.signature))
         if earlier is not None and (undecided := earlier.wait_state.undecided):
             earlier = tick.tasks.find(undecided.run, undecided.n)
@@ -514,10 +521,12 @@ def _list_earlier_runs(tick: Tick, run: RunRow) -> list[EarlierRun]:
 
 def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
     later = run
+    keeps_work = run.repeats_work is False
     while later.continues is not None and (earlier := tick.tx.runs.load([later.continues]).get(later.continues)):
+        kept = frozenset(row.n for row in list_cached_before_work(tick.tx, earlier.id)) if keeps_work else frozenset()
         driver = tick.tasks.find(earlier.id, 0)
         if driver is None or not driver.policy.is_workflow_function:
-            yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id))
+            yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id), kept)
         else:
             if driver.name in later.selected_names:
                 return
@@ -526,7 +535,7 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
             own = set() if earlier.state == RunState.SUCCEEDED else {row.n for row in list_cleanup_calls(driver, rows)}
             reusable = (row for row in rows if row.n not in own)
             keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in reusable}
-            yield EarlierRun(earlier, keys)
+            yield EarlierRun(earlier, keys, kept)
             if any(row.attempt for row in rows if row.policy.is_dynamic and row.n not in own):
                 return  # The calls of older runs may depend on side effects that these have replaced.
         later = earlier
@@ -558,7 +567,7 @@ def _resolve_against(tick: Tick, row: TaskRow, earlier: TaskRow) -> Resolution:
         return Execute("it was a map")
     input_digest = parse_task_files(earlier.files).input_digest
     before = _compute_key(tick, earlier, until=earlier.dispatched_at or earlier.finished_at)
-    key = _compute_key(tick, row, like=earlier, keeps_software=earlier.spec.cache is None)
+    key = _compute_key(tick, row, like=earlier, keeps_software=_has_side_effects(tick, row, earlier))
     key = key._replace(reads_files=bool(input_digest))
     scope = get_pickle_scope(tick, row.run)
     result = ResultCacheEntryRow(

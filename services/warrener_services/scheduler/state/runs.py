@@ -81,6 +81,8 @@ class EarlierRun(NamedTuple):
 
     run: RunRow
     numbers: Mapping[str, int]
+    kept: frozenset[int] = frozenset()
+    """If a user has chosen to keep the finished work, the cached tasks that must not be repeated for that reason."""
 
 
 @dataclass(frozen=True, slots=True)

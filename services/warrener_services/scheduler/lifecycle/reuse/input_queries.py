@@ -15,7 +15,7 @@ from warrener.model.task_states import DeferredWaitType, TaskRole, TaskTransitio
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
-from warrener_services.control_plane.runs.recorded_inputs import get_record_flags, load_record_flags
+from warrener_services.control_plane.runs.finished_work import get_record_flags, load_record_flags
 from warrener_services.scheduler.lifecycle.attempts import render_next_spec
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
 from warrener_services.scheduler.lifecycle.files.helper_waits import postpone
@@ -35,6 +35,7 @@ def request_input_digests(
     *,
     expected: ResultCacheEntryRow | None = None,
     earlier: TaskRow | None = None,
+    has_side_effects: bool = False,
     changed_since: datetime | None = None,
 ) -> None:
     """Defer a job until a worker has examined its inputs. `send_input_queries` must follow in this tick.
@@ -46,6 +47,7 @@ def request_input_digests(
         expected: The cached result that it will probably reuse.
         earlier: The same job in an earlier run of the chain, where it has succeeded. What that has written itself is
             not a change.
+        has_side_effects: See `InputQuery`.
         changed_since: With this, the worker only says whether a source has changed since that time.
     """
     if (layers := provide_layers(tick, row)) is None:
@@ -57,8 +59,8 @@ def request_input_digests(
         query.fields["recorded"] = parse_task_files(earlier.files)
         query.fields["time_s"] = earlier.finished_at.timestamp()
         query.fields["is_linked"] = True
-        if earlier.spec.cache is None:
-            query.fields["is_uncached"] = True
+        if has_side_effects:
+            query.fields["has_side_effects"] = True
             if earlier.wait_state.cache_hit is None:
                 query.fields.update(get_record_flags(tick.runs.read(earlier.run)))
             else:

@@ -1,0 +1,56 @@
+"""What the gateway and the scheduler must know about finished tasks in order to keep or repeat their work."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from warrener.model.ids import RunId
+from warrener.model.task_kinds import TaskKind
+from warrener.model.task_states import HELPER_ROLES, TaskFlag, TaskRole, TaskState
+from warrener.scheduling.critical_paths import find_downstream
+from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener_services.control_plane.db.base import Transaction
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.tasks import TaskRow
+
+
+def is_uncached_work(row: TaskRow) -> bool:
+    """Return whether a linked run may reuse a task's result although a new run would execute the task."""
+    if row.state is not TaskState.SUCCEEDED or row.for_each or TaskFlag.OVERRIDDEN in row.flags:
+        return False
+    if row.policy.is_finally or row.policy.is_workflow_function or row.spec.cache is not None:
+        return False
+    if row.role in (*HELPER_ROLES, TaskRole.READER, TaskRole.PUBLISH):
+        return False
+    if row.kind == TaskKind.STAGE:  # No cleanup can reach what has been copied into the run.
+        return not is_incoming_stage(row.spec.fields)
+    return row.kind in (TaskKind.JOB, TaskKind.CALL)
+
+
+def list_cached_before_work(tx: Transaction, run: RunId) -> list[TaskRow]:
+    """Return the succeeded cached tasks of a run on which uncached work depends. To repeat one repeats that too."""
+    rows = tx.tasks.list_by_run(run)
+    work = {row.n if row.parent is None else row.parent for row in rows if is_uncached_work(row)}
+    cached = [row for row in rows if row.state is TaskState.SUCCEEDED and row.spec.cache is not None]
+    if not (work and cached):
+        return []
+    if cached[0].policy.is_dynamic:  # A call may depend on any earlier one.
+        last = max(work)
+        return [row for row in cached if row.n < last]
+    needs = defaultdict[int, list[int]](list)
+    for need, n, _ in tx.tasks.list_top_level_needs(run):
+        needs[n].append(need)
+    upstream = find_downstream(work, needs.__getitem__)
+    return [row for row in cached if (row.n if row.parent is None else row.parent) in upstream]
+
+
+def get_record_flags(producer: RunRow | None) -> dict[str, bool]:
+    """Return the fields of an `InputQuery` that say what the records of an older release lack."""
+    return {name: True for name in ("lacks_script_files", "has_narrow_inputs") if getattr(producer, name, False)}
+
+
+def load_record_flags(tx: Transaction, row: TaskRow) -> dict[str, bool]:
+    """Return `get_record_flags` for a task whose result may have been reused."""
+    hit = row.wait_state.cache_hit
+    run = row.run if hit is None else RunId(hit.producer["run"])
+    return get_record_flags(tx.runs.load([run]).get(run))
