@@ -18,7 +18,7 @@ from types import CodeType, FrameType
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.sdk.workflow_function.changing_values import CLOCKS, RANDOM_SOURCES, iter_bodies
+from warrener.sdk.workflow_function.changing_values import is_clock, is_random_source, iter_bodies
 
 _INTERNAL_PREFIXES = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<string>")
 _LIBRARY_PREFIXES = tuple(f"{sysconfig.get_path(name)}{os.sep}" for name in ("stdlib", "purelib", "platlib"))
@@ -104,15 +104,15 @@ def list_replay_warnings(function: Callable[..., Any], *, with_effects: bool = F
     for body in iter_bodies(function, is_user_file):
         for call, called in body.calls.items():
             name = ast.unparse(call.func)
-            if problem := _describe_changing_value(called) or (with_effects and _describe_effect(name, called)):
+            if problem := _describe_changing_value(call, called) or (with_effects and _describe_effect(name, called)):
                 warnings.add((body.filename, body.offset + call.lineno, f"{name}() {problem}"))
     return [f"{format_line(filename, line)}: {text}" for filename, line, text in sorted(warnings)]
 
 
-def _describe_changing_value(called: object) -> str:
-    if called in CLOCKS:
+def _describe_changing_value(call: ast.Call, called: object) -> str:
+    if is_clock(call, called):
         return "gives another value when the workflow is replayed; use warrener.now()"
-    if called in RANDOM_SOURCES:
+    if is_random_source(called):
         return "gives another value when the workflow is replayed; call it in a task"
     return ""
 

@@ -18,6 +18,7 @@ FLOWS = """
 import random
 import ctypes, glob, itertools, multiprocessing, os, sqlite3, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 from pathlib import Path
 import numpy
 from warrener import File, approve, shell, sleep, task, wait_for, workflow
@@ -125,6 +126,18 @@ def sleeps():
     note(os.getpid())
     sleep("1d")
 
+@workflow
+def marks():
+    start = time.monotonic()
+    note(date.today().year > 2000)
+    mark = time.time_ns()
+    note("begun")
+    if not Path("killed").exists():
+        Path("killed").touch()
+        os.kill(os.getpid(), 9)
+    print("took", time.monotonic() - start)
+    return mark
+
 @task
 def list_files(directory):
     return sorted(os.listdir(directory))
@@ -191,7 +204,7 @@ def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path)
         ("lock", "the result has the type _thread.lock, which cannot be pickled"),
         ("crash", "killed by SIGSEGV"),
         ("exit", r"flows.py:\d+: SystemExit: 3"),
-        ("clock", r"flows.py:\d+: .* does not repeat itself: it first called note\(text=\d+\)"),
+        ("clock", r"flows.py:\d+: .* does not repeat itself: .* time\.time_ns\(\) would .* warrener\.now\(\)"),
         ("unawaited", "ZeroDivisionError"),
         ("generator", "would draw the same numbers"),
         ("replaced", r"another run or program has replaced a\.txt"),
@@ -203,6 +216,15 @@ def test_run_fails_with_the_reason_and_repeats_no_call(client: Client, flows: Pa
     with pytest.raises(TaskFailedError, match=message):
         client.submit(f"{flows}:fails", {"how": how}).result(timeout=100)
     assert len(read_notes(flows)) == 1
+
+
+def test_rerun_continues_a_replay_that_has_stopped_at_the_clock(client: Client, flows: Path) -> None:
+    line = FLOWS.splitlines().index("    mark = time.time_ns()") + 1
+    run = client.submit(f"{flows}:marks")
+    with pytest.raises(TaskFailedError, match=rf"flows.py:{line}: .* warrener\.now\(\)"):
+        run.result(timeout=100)
+    assert client.get_run(client.rerun(run.id).id).result(timeout=100) > 0
+    assert len(read_notes(flows)) == 2
 
 
 def test_seeded_generators_give_each_call_other_numbers_and_each_run_the_same(client: Client, flows: Path) -> None:

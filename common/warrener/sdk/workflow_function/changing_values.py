@@ -1,6 +1,8 @@
 """Finds where a workflow function reads a clock or a random source, which a replay would read again.
 
-This searches the source of the function and of the plain functions that it calls by name.
+This searches the source of the function, and of the plain functions and the workflows that it calls by name. A reading
+counts if its value goes further than a log. The function then keeps its process through a wait. If that process is
+lost, `ReplayGuard` stops a replay that gets to such a reading while it repeats what the lost process has done.
 """
 
 from __future__ import annotations
@@ -11,23 +13,37 @@ import os
 import re
 import secrets
 import sys
+import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime
-from types import ModuleType
-from typing import Any, NamedTuple
+from types import BuiltinFunctionType, FrameType, FunctionType, ModuleType
+from typing import Any, NamedTuple, NoReturn
 
-CLOCKS = (
+_CLOCKS = (
     datetime.now, datetime.utcnow, datetime.today, date.today,
-    time.time, time.time_ns, time.monotonic, time.perf_counter,
+    time.time, time.time_ns, time.monotonic, time.monotonic_ns, time.perf_counter, time.perf_counter_ns,
 )  # fmt: skip
-RANDOM_SOURCES = (
-    uuid.uuid1, uuid.uuid4, os.urandom,
+_DEFAULT_CLOCKS = ((time.localtime, 0), (time.gmtime, 0), (time.ctime, 0), (time.asctime, 0), (time.strftime, 1))
+"""The functions that read the clock if they get only this many arguments."""
+_CLOCK_PATTERN = re.compile(r"(pandas|arrow|pendulum|django\.utils)\b.*:(now|utcnow|today)")
+_RANDOM_SOURCES = (
+    uuid.uuid1, uuid.uuid4, getattr(uuid, "uuid6", uuid.uuid1), getattr(uuid, "uuid7", uuid.uuid1), os.urandom,
     secrets.token_bytes, secrets.token_hex, secrets.token_urlsafe, secrets.choice, secrets.randbelow,
 )  # fmt: skip
 """The module `random` is not among them, because each run seeds it."""
-_LOG_PATTERN = re.compile(r"print|.*\.(debug|info|warning|error|exception)")
+_LOG_PATTERN = re.compile(
+    r"print|sys\.std(out|err)\.write|.*\.(debug|info|warn|warning|error|exception|critical)|.*\blog(ger|ging)?\.log",
+    re.IGNORECASE,
+)
+_CONVERSION_PATTERN = re.compile(
+    r"round|int|float|str|repr|format|abs|min|max|divmod|len|dict|(\w+\.)?timedelta"
+    r"|.*\.(format|total_seconds|strftime|isoformat)"
+)
+"""The functions whose arguments go nowhere but into their results."""
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+_CHOICES = (ast.IfExp, ast.BoolOp, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 
 
 class Body(NamedTuple):
@@ -35,16 +51,39 @@ class Body(NamedTuple):
 
     Attributes:
         calls: Each call, with what it calls if a global name or a module leads to that.
+        parents: The node that contains each node.
     """
 
+    function: Callable[..., Any]
     filename: str
     offset: int
     nodes: list[ast.AST]
     calls: dict[ast.Call, object]
+    parents: dict[ast.AST, ast.AST]
+
+
+class Reading(NamedTuple):
+    """A call of a clock or a random source. `text` is its name in the user's code."""
+
+    filename: str
+    lines: range
+    text: str
+    called: Any
+
+
+def is_clock(call: ast.Call, called: object) -> bool:
+    """Return whether a call of an object reads the clock."""
+    name = f"{getattr(called, '__module__', '')}:{getattr(called, '__name__', '')}"
+    return called in _CLOCKS or (called, len(call.args)) in _DEFAULT_CLOCKS or bool(_CLOCK_PATTERN.fullmatch(name))
+
+
+def is_random_source(called: object) -> bool:
+    """Return whether a function has a random result that no seed determines."""
+    return called in _RANDOM_SOURCES
 
 
 def iter_bodies(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> Iterator[Body]:
-    """Yield the body of a function, and those of the plain functions in the user's own files that it leads to."""
+    """Yield the body of a function, and those of the user's own functions that it leads to, but not of tasks."""
     functions = [inspect.unwrap(function)]
     for caller in functions:  # The list grows.
         body = _read_body(caller)
@@ -54,55 +93,188 @@ def iter_bodies(function: Callable[..., Any], is_own_file: Callable[[str], bool]
                 functions.append(called)
 
 
-def uses_changing_value(body: Body) -> bool:
-    """Return whether a function does more with such a value than to keep it in its variables, and to log it."""
-    changing: set[ast.AST] = {call for call, called in body.calls.items() if called in (*CLOCKS, *RANDOM_SOURCES)}
-    pending = [*changing]
-    harmless = set[ast.AST]()
-    assigned = dict[ast.AST, tuple[str, ...]]()
-    shared = {name for node in body.nodes if isinstance(node, (ast.Global, ast.Nonlocal)) for name in node.names}
-    for node in body.nodes:
-        targets = node.targets if isinstance(node, ast.Assign) else []
-        if targets and all(isinstance(target, ast.Name) and target.id not in shared for target in targets):
-            assigned.update(dict.fromkeys(_iter_operands(node), tuple(map(ast.unparse, targets))))
-        elif isinstance(node, ast.Call) and _LOG_PATTERN.fullmatch(ast.unparse(node.func)):
-            harmless.update(_iter_operands(node))
-    reads = [node for node in body.nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)]
-    for node in pending:  # The list grows.
-        if node not in harmless and node not in assigned:
+def list_readings(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> list[Reading]:
+    """Return the readings whose values a function does more with than to keep them in variables, and to log them."""
+    bodies = [*iter_bodies(function, is_own_file)]
+    readings = []
+    for body in bodies:
+        for call, called in body.calls.items():
+            if (is_clock(call, called) or is_random_source(called)) and _is_used(call, body, bodies):
+                lines = range(body.offset + call.lineno, body.offset + (call.end_lineno or call.lineno) + 1)
+                readings.append(Reading(body.filename, lines, ast.unparse(call.func), called))
+    return readings
+
+
+def _is_used(start: ast.AST, first_body: Body, bodies: list[Body]) -> bool:
+    """Return whether the value of an expression goes further than a log. `bodies` starts with that of the workflow."""
+    pending = [(start, first_body)]
+    seen = {start}
+    for node, body in pending:  # The list grows.
+        following = _follow_value(node, body, bodies)
+        if following is None:
             return True
-        new = [read for read in reads if read.id in assigned.get(node, ()) and read not in changing]
-        changing.update(new)
-        pending += new
+        pending += (one for one in following if one[0] not in seen)
+        seen.update(one[0] for one in following)
     return False
 
 
-def _iter_operands(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield the parts of a node, without the arguments of the calls in it, which may be tasks."""
-    for child in ast.iter_child_nodes(node):
-        yield child
-        if not isinstance(child, ast.Call) or ast.unparse(child.func) in ("round", "int", "str"):
-            yield from _iter_operands(child)
-        elif isinstance(child.func, ast.Attribute):
-            yield from _iter_operands(child.func)
+def _follow_value(node: ast.AST, body: Body, bodies: list[Body]) -> list[tuple[ast.AST, Body]] | None:  # noqa: PLR0911 - one case for each kind of node
+    """Return the nodes that get the value of a node next, or None if it may get anywhere."""
+    parent = body.parents[node]
+    if isinstance(parent, ast.Call):
+        return _follow_argument(node, parent, body, bodies)
+    if isinstance(parent, (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.NamedExpr)):
+        targets = parent.targets if isinstance(parent, ast.Assign) else [parent.target]
+        reads = _list_reads(targets, body)
+        return [*reads, (parent, body)] if reads is not None and isinstance(parent, ast.NamedExpr) else reads
+    if isinstance(parent, ast.Return):
+        owner: ast.AST = parent
+        while not isinstance(owner, _FUNCTIONS):
+            owner = body.parents[owner]
+        if owner in body.parents:
+            return _list_reads([ast.Name(owner.name, ast.Store())], body)
+        calls = [(call, one) for one in bodies for call, called in one.calls.items() if called is body.function]
+        return None if body is bodies[0] else [*calls]
+    if isinstance(parent, ast.If):
+        return [] if all(_is_log_statement(one) for one in (*parent.body, *parent.orelse)) else None
+    if isinstance(parent, _CHOICES):  # The value may decide whether a task is called.
+        calls_inside = (one for one in ast.walk(parent) if isinstance(one, ast.Call))
+        if not all(_is_conversion(one) or is_clock(one, body.calls.get(one)) for one in calls_inside):
+            return None
+    if isinstance(parent, (ast.expr, ast.keyword)) and not isinstance(parent, (ast.Yield, ast.YieldFrom)):
+        return [(parent, body)]
+    return [] if isinstance(parent, ast.Expr) else None
+
+
+def _follow_argument(
+    node: ast.AST, call: ast.Call, body: Body, bodies: list[Body]
+) -> list[tuple[ast.AST, Body]] | None:
+    if _LOG_PATTERN.fullmatch(ast.unparse(call.func)):
+        return []
+    if node is call.func or _is_conversion(call):
+        return [(call, body)]
+    helper = next((one for one in bodies if one.function is body.calls[call]), None)
+    if helper is None or not helper.nodes:
+        return None
+    parameters = inspect.signature(helper.function).parameters
+    names = [*parameters]
+    if isinstance(node, ast.keyword) and node.arg in parameters:
+        names = [node.arg]
+    elif node in call.args and ast.Starred not in map(type, call.args):
+        names = names[call.args.index(node) :][:1] or names  # type: ignore[arg-type]
+        names += (name for name, one in parameters.items() if one.kind is one.VAR_POSITIONAL)
+    return _list_reads([ast.Name(name, ast.Store()) for name in names], helper)
+
+
+def _list_reads(targets: Iterable[ast.AST], body: Body) -> list[tuple[ast.AST, Body]] | None:
+    """Return where a function reads what it assigns to some targets, or None if they are not all its own variables."""
+    parts = [part for target in targets for part in (target.elts if isinstance(target, ast.Tuple) else [target])]
+    shared = {name for node in body.nodes if isinstance(node, (ast.Global, ast.Nonlocal)) for name in node.names}
+    if not all(isinstance(part, ast.Name) and part.id not in shared for part in parts):
+        return None
+    names = {*map(ast.unparse, parts)}
+    reads = (node for node in body.nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load))
+    return [(read, body) for read in reads if read.id in names]
+
+
+def _is_conversion(call: ast.Call) -> bool:
+    return bool(_CONVERSION_PATTERN.fullmatch(ast.unparse(call.func)))
+
+
+def _is_log_statement(statement: ast.stmt) -> bool:
+    call = statement.value if isinstance(statement, ast.Expr) else None
+    return isinstance(call, ast.Call) and bool(_LOG_PATTERN.fullmatch(ast.unparse(call.func)))
 
 
 def _read_body(function: Callable[..., Any]) -> Body:
     try:
         lines, first = inspect.getsourcelines(function)
         # The block keeps the source of an indented function valid.
-        nodes = [*ast.parse("if True:\n " + " ".join(lines)).body[0].body[0].body]  # type: ignore[attr-defined]
+        definition = ast.parse("if True:\n " + " ".join(lines)).body[0].body[0]  # type: ignore[attr-defined]
     except (OSError, SyntaxError, AttributeError):
-        return Body("", 0, [], {})
+        definition = None
+    if not isinstance(definition, _FUNCTIONS):
+        return Body(function, "", 0, [], {}, {})
+    nodes: list[ast.AST] = [*definition.body]
+    parents: dict[ast.AST, ast.AST] = dict.fromkeys(nodes, definition)
     for node in nodes:  # The list grows.
-        nodes += () if getattr(node, "decorator_list", None) else ast.iter_child_nodes(node)  # It may be a task.
-    calls = {node: _resolve(node.func, function.__globals__) for node in nodes if isinstance(node, ast.Call)}
-    return Body(function.__code__.co_filename, first - 2, nodes, calls)
+        children = [] if getattr(node, "decorator_list", None) else [*ast.iter_child_nodes(node)]  # It may be a task.
+        nodes += children
+        parents.update(dict.fromkeys(children, node))
+    calls = {node: resolve_call(node, function.__globals__) for node in nodes if isinstance(node, ast.Call)}
+    return Body(function, function.__code__.co_filename, first - 2, nodes, calls, parents)
 
 
-def _resolve(expression: ast.expr, namespace: dict[str, Any]) -> object:
-    top, *attributes = ast.unparse(expression).split(".")
+def resolve_call(call: ast.Call, namespace: dict[str, Any]) -> object:
+    """Return what a call calls if a global name or a module leads to that. For a workflow, it is the plain function."""
+    top, *attributes = ast.unparse(call.func).split(".")
     called = namespace.get(top, sys.modules.get(top))  # The function itself may import the module.
     for attribute in attributes:
-        called = getattr(called, attribute, None) if isinstance(called, (ModuleType, type)) else None
+        if not _is_workflow(called):  # It may be submitted or mapped.
+            called = getattr(called, attribute, None) if isinstance(called, (ModuleType, type)) else None
+    if _is_workflow(called):
+        return inspect.unwrap(called)
     return called if callable(called) else None
+
+
+def _is_workflow(value: object) -> bool:
+    return isinstance(value, getattr(sys.modules.get("warrener.sdk.decorators"), "WorkflowFunction", ()))
+
+
+class ReplayGuard:
+    """Stops a replay at the first of some readings that it repeats.
+
+    Args:
+        readings: The result of `list_readings`.
+        is_replaying: Returns whether the function is repeating what an earlier process has done.
+        started_s: When that process has made its first calls, in seconds since the epoch.
+        abort: Fails the run with a message, for a line of a file.
+    """
+
+    def __init__(
+        self,
+        readings: Iterable[Reading],
+        is_replaying: Callable[[], bool],
+        started_s: float,
+        abort: Callable[[str, int, str], NoReturn],
+    ) -> None:
+        self._is_replaying = is_replaying
+        self._abort = abort
+        is_same_day = date.fromtimestamp(started_s) == date.today()  # noqa: DTZ011, DTZ012 - the function's own date
+        self._readings = [one for one in readings if not (is_same_day and one.called == date.today)]
+
+    def start(self) -> None:
+        """Watch this thread and those of nested workflows, until the replay has caught up."""
+        if self._readings:
+            threading.setprofile(self._check)
+            sys.setprofile(self._check)
+
+    def _check(self, frame: FrameType, event: str, argument: Any) -> None:
+        if not self._is_replaying():
+            threading.setprofile(None)
+            sys.setprofile(None)
+        elif event == "c_call":
+            self._check_call(frame, argument.__name__)
+        elif event == "call" and frame.f_back is not None:
+            self._check_call(frame.f_back, frame.f_code.co_name)
+
+    def _check_call(self, caller: FrameType, name: str) -> None:
+        for reading in self._readings:
+            if reading.filename == caller.f_code.co_filename and _has_happened(reading, caller, name):
+                sys.setprofile(None)
+                self._abort(
+                    reading.filename,
+                    reading.lines[0],
+                    "the workflow function does not repeat itself: it is executed again after a crash, and "
+                    f"{reading.text}() would give it another value than before. Read the time with warrener.now(), and "
+                    "create random values in a task; or continue with the new value through `warrener rerun`",
+                )
+
+
+def _has_happened(reading: Reading, caller: FrameType, name: str) -> bool:
+    """Return whether a frame of a reading's file, which is calling a function with a name, has got to that reading."""
+    if isinstance(getattr(reading.called, "__func__", reading.called), (BuiltinFunctionType, FunctionType)):
+        return caller.f_lineno in reading.lines and name == reading.called.__name__
+    # Python does not report the calls of a function that Cython has compiled, such as `Timestamp.now`.
+    code = caller.f_code
+    return code.co_firstlineno <= reading.lines[0] <= caller.f_lineno and reading.called.__name__ in code.co_names

@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from types import ModuleType
-from typing import Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from warrener.sdk.caller.random_streams import seed_workflow
 from warrener.sdk.caller.state import (
@@ -67,6 +67,9 @@ from warrener.sdk.workflow_function.driver import Driver
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
 from warrener.sdk.workflow_function.function_effects import FunctionEffects
 from warrener.sdk.workflow_function.omitted_calls import CallLog
+
+if TYPE_CHECKING:
+    from warrener.sdk.workflow_function.changing_values import Reading
 
 _MAX_WRITE_BYTES = 4096
 """macOS announces data in a named pipe only when a write has finished, so each write must fit into the pipe."""
@@ -111,13 +114,16 @@ class DriverProcess:
 
     def run(self) -> NoReturn:
         """Execute the workflow function, report its end, and exit."""
-        self._start_turn(self._read())
+        first = self._read()
+        self._start_turn(first)
         try:
             workflow, args, kwargs = self._load()
         except BaseException:
             self.set_replaying(is_replaying=False)
             raise
         PROCESS_RUNNER.append(self._driver)
+        if self._driver.is_replaying:
+            self._guard_replay(next((entry["time"] for entry in first["entries"] if "time" in entry), 0))
         end, error = self._driver.run(workflow, args, kwargs)
         if error is None and self._effects is not None:
             self._effects.check_packaged_files(has_run=True)
@@ -282,15 +288,23 @@ class DriverProcess:
 
     def is_safe_to_replay(self) -> bool:
         assert self._effects is not None
-        return self._effects.is_safe_to_replay() and not self._uses_changing_value
+        return self._effects.is_safe_to_replay() and not self._readings
 
     @cached_property
-    def _uses_changing_value(self) -> bool:
+    def _readings(self) -> list[Reading]:
         with unwatched():
-            from warrener.sdk.workflow_function.changing_values import iter_bodies, uses_changing_value
+            from warrener.sdk.workflow_function.changing_values import list_readings
 
-            bodies = iter_bodies(self._function, lambda filename: filename.startswith(self._request["code"]))
-            return any(map(uses_changing_value, bodies))
+            return list_readings(self._function, lambda filename: filename.startswith(self._request["code"]))
+
+    def _guard_replay(self, started_s: float) -> None:
+        def abort(filename: str, line: int, message: str) -> NoReturn:
+            self.abort(f"{self._call.sources.get_display_name(filename)}:{line}: {message}")
+
+        if self._readings:
+            from warrener.sdk.workflow_function.changing_values import ReplayGuard
+
+            ReplayGuard(self._readings, lambda: self._driver.is_replaying, started_s, abort).start()
 
     def fetch(self, node: Any, source: Source) -> None:
         self._exchange({"fetch": node, "sources": [source]})
