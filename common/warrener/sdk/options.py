@@ -82,7 +82,7 @@ class TaskOptions(TypedDict, total=False):
     once: bool | None
     """With `worker`, whether each attempt of a `Client.call` is confirmed first, so that it cannot start twice."""
     private_arguments: bool | None
-    """Whether the task's changes to its arguments are not meant for its caller, who may go on using the originals."""
+    """Whether the task's changes to arguments and variables are not meant for its caller, who may use the originals."""
     name: str | None
     """The name of the task in a run. The default is the name of the function, or of the command's program."""
     needs: object

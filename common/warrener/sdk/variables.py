@@ -26,6 +26,7 @@ from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
 
 _MAX_PART_DEPTH = 4
+_MAX_KEPT_BYTES = 16 * 1024 * 1024
 _SCALARS = (type(None), bool, int, float, complex, str, bytes)
 _CODE = (BuiltinFunctionType, ModuleType, type)
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "__dict__", "__globals__"})
@@ -50,11 +51,13 @@ class Digest(NamedTuple):
         text: Is equal for equal values. It is empty if the value cannot be pickled.
         code: The functions and classes that the value contains.
         problem: Why it cannot be pickled.
+        pickle: The pickle, if that was asked for and is not too large to keep.
     """
 
     text: str
     code: tuple[Any, ...] = ()
     problem: str = ""
+    pickle: bytes = b""
 
 
 def is_code(value: Any) -> bool:
@@ -277,35 +280,45 @@ def list_related_modules(start: ModuleType) -> list[ModuleType]:
 
 
 class _Hasher:
-    """A file that keeps only the digest of what is written to it, and whether that has one of some texts in it."""
+    """A file that keeps the digest of its content, whether that has one of some texts, and up to `max_bytes` of it."""
 
-    def __init__(self, *wanted: bytes) -> None:
+    def __init__(self, *wanted: bytes, max_bytes: int = 0) -> None:
         self.digest = import_module("hashlib").sha256()
         self._wanted = [*filter(None, wanted)]
         self.has_text = False
+        self.chunks: list[bytes] = []
+        self._free_bytes = max_bytes
 
     def write(self, data: Any) -> None:
         is_bytes = isinstance(data, bytes)
-        self.digest.update(data if is_bytes or isinstance(data, bytearray) else data.raw())
+        content = data if is_bytes or isinstance(data, bytearray) else data.raw()
+        self.digest.update(content)
         self.has_text |= is_bytes and any(text in data for text in self._wanted)
+        self._free_bytes -= len(content)
+        if self._free_bytes < 0:
+            self.chunks.clear()
+        else:
+            self.chunks.append(bytes(content))
 
 
-def compute_digest(value: Any, directory: str) -> Digest:
+def compute_digest(value: Any, directory: str, *, keeps_pickle: bool = False) -> Digest:
     """Return the digest of a value. Neither the order of its sets nor the place of `directory` in its paths counts."""
     code: list[Any] = []
     is_plain = type(value) in _SCALARS and not (type(value) is str and directory and directory in value)
-    hasher = _Hasher() if is_plain else _Hasher(os.fsencode(directory), *_SET_OPCODES)
+    max_bytes = _MAX_KEPT_BYTES if keeps_pickle else 0
+    hasher = _Hasher() if is_plain else _Hasher(os.fsencode(directory), *_SET_OPCODES, max_bytes=max_bytes)
     try:
         if is_plain:
             import_module("pickle").dump(value, hasher, 5)
         else:
             _dump(value, hasher, code.append)
+        pickle = b"".join(hasher.chunks)
         if hasher.has_text:  # This way is slower.
             hasher = _Hasher()
             _dump(value, hasher, id, directory, sorts_sets=True)
     except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
         return Digest("", (type(value),), str(error))
-    return Digest(hasher.digest.hexdigest()[:16], tuple(code))
+    return Digest(hasher.digest.hexdigest()[:16], tuple(code), pickle=pickle)
 
 
 def dump(value: Any, *, directory: str = "", on_code: Callable[[Any], Any] = id) -> bytes:
@@ -362,8 +375,8 @@ def _find_sentinel(sentinel: object) -> str:
 
 def read(name: str) -> Any:
     """Return the value of a variable, or `MISSING`. This imports its module."""
-    owner, key = _locate(name)
-    return lazy_imports.peek(_get_member(owner, key))
+    owner, key = locate(name)
+    return lazy_imports.peek(get_member(owner, key))
 
 
 def assign(name: str, value: Any, *, in_place: bool) -> None:
@@ -372,12 +385,12 @@ def assign(name: str, value: Any, *, in_place: bool) -> None:
     Raises:
         SerializationError: If the variable cannot be assigned.
     """
-    owner, key = _locate(name)
+    owner, key = locate(name)
     if key == members.CACHED_RESULT and not (type(value) is str and value == members.DELETED):
         if compute_digest(owner(), "").text == compute_digest(value, "").text:  # Only a call can fill the cache.
             return
         in_place = True
-    present = _get_member(owner, key)
+    present = get_member(owner, key)
     present = lazy_imports.resolve(present) if in_place else present
     if present is value:  # A singleton has taken its state when it was unpickled.
         return
@@ -408,19 +421,20 @@ def _replace_content(present: Any, value: Any) -> bool:
     return True
 
 
-def _get_member(owner: Any, key: str) -> Any:
+def get_member(owner: Any, key: str) -> Any:
+    """Return the value for a result of `locate`, or `MISSING`."""
     if isinstance(owner, dict):
         return dict.get(owner, members.decode_key(key), MISSING)
     return members.list_members(owner).get(key, MISSING)
 
 
-def _locate(name: str) -> tuple[Any, str]:
+def locate(name: str) -> tuple[Any, str]:
     """Return the object that has a variable, and the variable's key there. Raise `LookupError` if there is none."""
     module, _, path = name.partition(":")
     *parents, key = path.split(".")
     owner: Any = vars(sys.modules["__main__"] if module == get_module_name("__main__") else import_module(module))
     for parent in parents:
-        owner = lazy_imports.resolve(_get_member(owner, parent))
+        owner = lazy_imports.resolve(get_member(owner, parent))
         if owner is MISSING:
             raise LookupError(name)
     return owner, key

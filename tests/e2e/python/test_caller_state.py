@@ -325,6 +325,71 @@ def flow():
     connection = sqlite3.connect(":memory:")
     query()
 """
+CHANGED_VARIABLES = """
+import re, uuid
+from warrener import TaskFailedError, task, workflow
+
+RUN_ID = uuid.uuid4().hex
+CACHE = {}
+REJECTED = []
+TOTAL = 0
+
+@task
+def look_up(key):
+    return CACHE.setdefault(key, 1)
+
+@task(worker="server")
+def serve(key):
+    return CACHE.setdefault(key, 1)
+
+@task(cache=True)
+def count():
+    global TOTAL
+    TOTAL += 1
+    return TOTAL
+
+@task
+def reject(fails):
+    REJECTED.append(1)
+    if fails:
+        raise ValueError
+
+@task(env={"SHOP_STAGE": "test"})
+def name_output(name=None):
+    if name:
+        return name
+    return f"out-{RUN_ID}"
+
+@workflow
+def harmless():
+    global TOTAL
+    found = look_up.map(["a", "b"]), serve("a"), count(), name_output("own")
+    TOTAL = 0
+    reject.options(private_arguments=True)(fails=False)
+    return *found, REJECTED, TOTAL
+
+@workflow
+def harmful(how):
+    try:
+        if how == "cached":
+            count()
+            return TOTAL
+        reject(fails=how == "caught")
+    except ValueError:
+        return REJECTED
+    if how == "worker":
+        serve("a")
+        return CACHE
+    return name_output()
+
+if __name__ == "__main__":
+    print(harmless.run())
+    for how in ("cached", "caught", "worker", "stamp"):
+        try:
+            harmful.run(how)
+        except TaskFailedError as error:
+            print(re.findall(r"flow.py:\\d+: [\\w ]+(?=, )", str(error))[-1])
+"""
 TOKEN = "a-token-from-the-environment"
 PASSWORD = "a-password-from-a-file"
 
@@ -430,3 +495,15 @@ def test_variables_that_a_task_does_not_get_are_named(server: Terminal, tmp_path
     assert "[('gpu', 2), ('gpu', 2)]" in output
     assert "it has used its own value of DEVICE, which" in output
     assert "flow.py:23: SerializationError: connection does not come from the import of a module" in output
+
+
+def test_function_fails_only_if_it_would_miss_a_change_or_a_task_would_use_another_stamp(
+    server: Terminal, tmp_path: Path
+) -> None:
+    assert run_python(server, tmp_path, {"flow.py": CHANGED_VARIABLES}, "flow.py").splitlines() == [
+        "([1, 1], 1, 1, 'own', [], 0)",
+        "flow.py:49: count has changed the variable TOTAL",
+        "flow.py:52: reject has changed the variable REJECTED",
+        "flow.py:55: serve has changed the variable CACHE",
+        "flow.py:34: each import computes another value of RUN_ID",
+    ]

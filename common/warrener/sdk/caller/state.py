@@ -9,7 +9,8 @@ the program that has started the run. Only the variables that the function can r
     is as the import has left it     only its digest             takes it if its own differs, as a timestamp does
 
 In the second case the job finds the value among the `ImportValues` on the caller's host. On another host, or with its
-own environment, it keeps its own value, as it must for `DEVICE = "cuda" if …`, and reports the name.
+own environment, it keeps its own value, as it must for `DEVICE = "cuda" if …`, and reports the name. It must not use
+its own timestamp, though; see `warrener.sdk.caller.changing_variables`.
 
 A call has two hidden arguments. `VARIABLES_ARGUMENT` has the digests, which are a part of the call's key.
 `STATE_ARGUMENT` has the rest:
@@ -276,7 +277,7 @@ class ImportValues:
 
     def restore(self, name: str, digest: str, directory: str) -> bool:
         """Give a variable the value with a digest, and return whether that was possible here."""
-        value = self._read(digest, directory)
+        value = self.read(digest, directory)
         if value is MISSING:
             return False
         variables.assign(name, value, in_place=True)
@@ -291,14 +292,15 @@ class ImportValues:
         directory = os.getcwd()
         if name not in self.constants or variables.compute_digest(own, directory).text == self.digests[name]:
             return own
-        value = self._read(self.digests[name], directory)
+        value = self.read(self.digests[name], directory)
         if value is MISSING:
             return own
         self.substituted.append(name)
         self.mark_used(self.digests[name])
         return value
 
-    def _read(self, digest: str, directory: str) -> Any:
+    def read(self, digest: str, directory: str) -> Any:
+        """Return a copy of the value with a digest, or `MISSING` if this process cannot have it."""
         if self.is_from_here:
             # The value's classes can raise anything.
             with suppress(Exception), open(os.path.join(self.directory, digest), "rb") as file:
@@ -397,7 +399,7 @@ class Caller:
         self, function: Any, *,
         own_variables: Collection[str] = (), has_own_environment: bool = False, has_callbacks: bool = False,
         others: Iterable[Any] = (), named_environment: dict[str, str] | None = None,
-        later_imports: Iterable[CodeType] = (),
+        later_imports: Iterable[CodeType] = (), originals: dict[str, Any] | None = None,
     ) -> dict[str, Any]:  # fmt: skip
         """Return the hidden arguments for a call, in encoded form. Those that would be empty are left out.
 
@@ -409,6 +411,7 @@ class Caller:
             others: Further functions and classes that the job is known to use.
             named_environment: Gets a digest of each environment variable that the function may read.
             later_imports: The user's modules that the function may import, and that this process has not imported.
+            originals: Gets the value of each variable that the function may read.
 
         Raises:
             SerializationError: If a variable has changed, but cannot be sent.
@@ -420,6 +423,8 @@ class Caller:
 
             named = list_named_variables([*finder.code, *later_imports], finder.names, (read.value for read in reads))
             named_environment |= {name: self._hash(os.environ[name]) for name in named if name not in own_variables}
+        if originals is not None:
+            originals |= {read.name: read.value for read in reads}
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
         state: dict[str, Any] = {"values": values}
@@ -496,44 +501,31 @@ class Caller:
         return variables.compute_digest(repr(value), self._baseline.directory).text
 
 
-def take_state(
-    digests: Mapping[str, str], state: Mapping[str, Any], source: ImportValues | None, *, is_private: bool
-) -> list[str]:
-    """Give this process its caller's state, after its imports. Return the variables for which it keeps its own value.
-
-    Args:
-        digests: The decoded `VARIABLES_ARGUMENT`.
-        state: The decoded `STATE_ARGUMENT`.
-        source: The values of the caller's import, or None to keep those of this process.
-        is_private: Whether the current directory is a private one, and not the workflow's.
-
-    Raises:
-        SerializationError: If a change of the caller's cannot be made here.
-    """
-    is_elsewhere = is_private and not (source and source.is_from_here)
-    unchanged = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
-    taken = take_import_values(unchanged, source, "" if is_elsewhere else os.getcwd())
-    apply_changes(state, is_private=is_private)
-    return [format_variables([name]) for name, has_value in taken.items() if not has_value]
-
-
-def take_import_values(digests: Mapping[str, str], source: ImportValues | None, directory: str) -> dict[str, bool]:
+def take_import_values(
+    digests: Mapping[str, str], source: ImportValues | None, directory: str, own: dict[str, Digest] | None = None
+) -> dict[str, bool]:
     """Give this process the values of another import, where its own differ.
 
     Args:
         digests: The digests of the other import's variables.
         source: Their values, or None to keep all.
         directory: What stands for the workflow's directory here, if anything.
+        own: The digests of this process's values that are known. It gets those of all the values that stay.
 
     Returns:
         For each variable that has differed, whether it has got the other value.
     """
     taken = {}
+    known = {} if own is None else own
     for name, digest in digests.items():
         if ":" in name:
             with suppress(ImportError, LookupError):  # If the function really needs it, it gets the error itself.
-                if variables.compute_digest(variables.read(name), directory).text != digest:
+                if name not in known:
+                    known[name] = variables.compute_digest(variables.read(name), directory, keeps_pickle=known is own)
+                if known[name].text != digest:
                     taken[name] = source is not None and source.restore(name, digest, directory)
+                if taken.get(name):
+                    del known[name]
     return taken
 
 

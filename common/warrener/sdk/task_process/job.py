@@ -19,6 +19,7 @@ from warrener.sdk.caller.random_streams import separate_streams
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import (
     CHANGED_ARGUMENTS,
+    CODE_ARGUMENT,
     FAILURE_DIR,
     FUNCTION_ARGUMENT,
     STATE_ARGUMENT,
@@ -53,6 +54,7 @@ from warrener.sdk.watching.side_effects import is_inside
 if TYPE_CHECKING:
     from warrener.sdk.caller.state import ImportValues
     from warrener.sdk.task_process.job_effects import JobEffects
+    from warrener.sdk.values.changed_variables import VariableWatcher
 
 _CLOCK_SLACK_S = 0.05
 """How far the timestamps of files may lag behind the clock."""
@@ -106,6 +108,7 @@ class FunctionCall:
         self._hidden: dict[str, dict[str, Any]] = {}
         self._argument_paths: list[str] = []
         self._list_changed_arguments: Callable[[], list[Any]] = list
+        self._variables: VariableWatcher | None = None
         self.notebook_classes: dict[str, Any] = {}
         self.shared_generators: list[Any] = []
         """The random generators of libraries that other calls have too, because they continue from the same import."""
@@ -146,21 +149,31 @@ class FunctionCall:
         `imports_dir` has the values of the caller's import, if the calls take them.
         """
         from warrener.sdk.caller.state import ImportValues
+        from warrener.sdk.values.changed_variables import VariableWatcher
 
         with suppress(FileNotFoundError), open(os.path.join(self._code, CATALOG_FILE), "rb") as file:
             if names := _ATTEMPT_VARIABLES.intersection(json.load(file).get("words", ())):
                 return f"a use of {min(names)}"
         self._start_watching(None)
-        self.take_constants_from(ImportValues(imports_dir) if imports_dir else None)
+        imports = ImportValues(imports_dir) if imports_dir else None
+        self.take_constants_from(imports)
         self._guard_imports(refuse)
         self.load_function()
         self._directory_after_import = os.getcwd()
-        return "changed files or a started program" if self._effects.has_import_effects else ""
+        if self._effects.has_import_effects:
+            return "changed files or a started program"
+        if self._request["is_dynamic"]:
+            watcher = self._variables = VariableWatcher()
+            names = {*self.decode_hidden_argument(VARIABLES_ARGUMENT), *(imports.digests if imports else ())}
+            watcher.hash_imported(names, self._directory_after_import)
+            self._finder.on_import = lambda _: watcher.own.clear()  # Another module may change these variables.
+        return ""
 
     def _continue_from(self, imported: FunctionCall) -> None:
         self._directory, self.sources, self._finder = imported._directory, imported.sources, imported._finder
         self._watcher, self._effects = imported._watcher, imported._effects
         self.shared_generators = imported.shared_generators
+        self._variables = imported._variables
         self._declare_files()
         with unwatched():
             self.take_constants_from(self.find_callers_imports())
@@ -180,7 +193,7 @@ class FunctionCall:
         return function
 
     def decode_hidden_argument(self, name: str) -> dict[str, Any]:
-        """Return the value of `STATE_ARGUMENT` or `VARIABLES_ARGUMENT`."""
+        """Return the value of `STATE_ARGUMENT`, `VARIABLES_ARGUMENT` or `CODE_ARGUMENT`."""
         if name not in self._hidden:
             self._hidden[name] = self._decode_argument(None, name, self._request["kwargs"].get(name, {}))
         return self._hidden[name]
@@ -217,15 +230,46 @@ class FunctionCall:
         """Give this process the state of its caller. Return the variables for which it keeps another value."""
         if self._request["kwargs"].keys().isdisjoint({STATE_ARGUMENT, VARIABLES_ARGUMENT}):
             return []
-        from warrener.sdk.caller.state import take_state
+        from warrener.sdk.caller.state import apply_changes, format_variables, take_import_values
+        from warrener.sdk.values.changed_variables import VariableWatcher
 
         digests = self.decode_hidden_argument(VARIABLES_ARGUMENT)
         state = self.decode_hidden_argument(STATE_ARGUMENT)
+        source = self.find_callers_imports()
+        directory = "" if self._is_private and not (source and source.is_from_here) else os.getcwd()
+        imported = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
+        watcher = self._variables = (self._variables or VariableWatcher()) if self._request["is_dynamic"] else None
         try:
-            return take_state(digests, state, self.find_callers_imports(), is_private=self._is_private)
+            taken = take_import_values(imported, source, directory, watcher and watcher.own)
+            apply_changes(state, is_private=self._is_private)
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
+        own = [name for name, has_value in taken.items() if not has_value]
+        blocked = self._block_changing_variables(own, _refuse)
+        if watcher is not None:
+            watcher.watch({name: digests[name] for name in digests if name not in blocked}, state, source, directory)
+        return [format_variables([name]) for name in own if name not in blocked]
+
+    def _block_changing_variables(self, own: list[str], refuse: Callable[[str], NoReturn]) -> list[str]:
+        """Return the result of `block_changing_variables` for the variables in which this process has its own value."""
+        if not (own and self._request["is_dynamic"]):  # The processes of an executor may have values of their own.
+            return []
+        from warrener.sdk.caller.changing_variables import block_changing_variables
+
+        unread = self.decode_hidden_argument(CODE_ARGUMENT).get("unread", ())
+        with unwatched():
+            return block_changing_variables(
+                own, unread, lambda message: refuse(f"{self.locate_caller() or self._location}: {message}")
+            )
+
+    def _list_changed_variables(self) -> list[list[Any]]:
+        """Return what the call has changed in its variables. This can reset a singleton, so it is the last step."""
+        if self._variables is None:
+            return []
+        changes = self._variables.list_changes(self.decode_hidden_argument(VARIABLES_ARGUMENT))
+        self._variables.close()
+        return changes
 
     def run(self, imported: FunctionCall | None = None) -> JobAnswer:
         """Call the function, and return the job's answer. `imported` has done `import_for_others` in this process."""
@@ -273,6 +317,7 @@ class FunctionCall:
             from warrener.sdk.values.previews import add_previews
 
             add_previews(node, result, limit // 4)
+        changes += self._list_changed_variables()
         return {"result": add_changes(node, changes), "files": {**files, "own_variables": own_variables}}
 
     def _list_variables(self, function: Any) -> list[object]:
@@ -333,7 +378,8 @@ class FunctionCall:
         store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
         answer: JobAnswer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
         exception = self.encode_exception(error, details, store)
-        if changes := self._list_changed_arguments():  # The caller may catch the exception, and go on.
+        # The caller may catch the exception, and go on.
+        if changes := self._list_changed_arguments() + self._list_changed_variables():
             exception[CHANGED_ARGUMENTS] = changes
         return {**answer, "exception": exception}, details
 
@@ -455,7 +501,7 @@ def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> An
 
 
 def add_changes(result: Any, changes: list[Any]) -> Any:
-    """Return an encoded result with what its task has changed in its arguments, so that a cached one has that too."""
+    """Return an encoded result with what its task has changed in its copies, so that a cached one has that too."""
     return {TAG: "result", VALUE: result, CHANGED_ARGUMENTS: changes} if changes else result
 
 

@@ -40,6 +40,7 @@ from warrener.sdk.task_process.finalization import finalize
 from warrener.sdk.task_process.job import FunctionCall, add_changes, bind_positional, configure_logging
 from warrener.sdk.task_process.job_effects import JOB_EVENTS, WorkerCallEffects
 from warrener.sdk.values.call_results import capture_copy, encode_result
+from warrener.sdk.values.changed_variables import VariableWatcher
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES
 from warrener.sdk.watching.audit_events import Access, subscribe
 from warrener.sdk.watching.file_access import iter_paths
@@ -89,24 +90,32 @@ class _Call(FunctionCall, ServedCall):
         values = {name: value for name, value in state.get("values", {}).items() if name in new}
         imported = {name: digest for name, digest in new.items() if name not in values and not process.is_rebound(name)}
         source = ImportValues(state["imports"]) if state.get("imports") else None
+        directory = cast("str", self._request["directory"])
         try:
-            taken = take_import_values(imported, source, cast("str", self._request["directory"]))
-            if own := [name for name, has_value in taken.items() if not has_value]:
-                self.send(stream="stderr", text=f"warning: {format_own_variables(format_variables(own))}\n")
+            taken = take_import_values(imported, source, directory, process.variables.own)
             apply_changes({"values": values} if process.has_state else state, is_private=False)
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
+        own = [name for name, has_value in taken.items() if not has_value]
+        blocked = self._block_changing_variables(own, process.refuse)
+        if kept := format_variables(name for name in own if name not in blocked):
+            self.send(stream="stderr", text=f"warning: {format_own_variables(kept)}\n")
+        if self._request["is_dynamic"]:
+            process.variables.watch({name: new[name] for name in new if name not in blocked}, state, source, directory)
         if not process.has_state:
             separate_streams(self._request["task"].partition("/")[2], self._list_variables(function))
         process.has_state = True
         process.taken.update(new)
 
+    def _list_changed_variables(self) -> list[list[Any]]:
+        return self._process.variables.list_changes(self.decode_hidden_argument(VARIABLES_ARGUMENT))
+
     def encode_result(self, result: Any) -> Any:
         try:
             encoder = self.create_encoder(self._store, partial(capture_copy, self._store))
             node = encode_result(result, encoder, INLINE_ITEM_BYTES if self._request["is_item"] else INLINE_BYTES)
-            return add_changes(node, self._list_changed_arguments())
+            return add_changes(node, self._list_changed_arguments() + self._list_changed_variables())
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
@@ -125,6 +134,7 @@ class _Process:
         functions: The functions that have been loaded, each with its location.
         has_state: Whether the process has taken the caller's environment, directory and seeds.
         taken: The variables for which it has taken the caller's value.
+        variables: Watches those.
     """
 
     def __init__(self, channel: Channel) -> None:
@@ -133,6 +143,7 @@ class _Process:
         self.functions: dict[str, tuple[Any, str]] = {}
         self.has_state = False
         self.taken: set[str] = set()
+        self.variables = VariableWatcher(is_long_lived=True)
         self._imported_ids: dict[str, int] = {}
         self._server = CallServer(channel, partial(_Call, self))
         self._other_effects: WorkerCallEffects | None = None
@@ -141,6 +152,7 @@ class _Process:
         """Make calls until the worker closes the socket."""
         subscribe(JOB_EVENTS, self._pass_on)
         self._server.serve()
+        self.variables.close()
         finalize()
         if self._other_effects is not None:
             self._other_effects.end_call()
@@ -155,7 +167,7 @@ class _Process:
             self._other_effects = effects
 
     def refuse(self, message: str) -> NoReturn:
-        """Fail all calls at once, because an import is about to destroy a file."""
+        """Fail all calls at once, for example because an import is about to destroy a file."""
         answer: JobAnswer = {"error": message, "retry": False}
         for call in [*self._server.calls.values()]:
             call.send(answer=answer)

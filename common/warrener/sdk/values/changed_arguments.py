@@ -33,7 +33,7 @@ class ArgumentWatcher:
         self._checksums = {name: _compute_checksum(value) for name, value in arguments.items() if not _is_small(value)}
         self._initial_parts: dict[int, Mapping[Any, Any]] = {}
         with suppress(Exception):  # The value's classes can raise anything.
-            self._initial_parts = _list_nested_parts([*arguments.values()])
+            self._initial_parts = list_nested_parts([*arguments.values()])
 
     def list_changes(self) -> list[list[Any]]:
         """Return the changes so far."""
@@ -41,7 +41,7 @@ class ArgumentWatcher:
         for name, value in self._arguments.items():
             if self._checksums.get(name) is None or self._checksums[name] != _compute_checksum(value):
                 try:
-                    ways = _Comparison(self._initial_parts).list_changes(self._decode(name), value)
+                    ways = Comparison(self._initial_parts).list_changes(self._decode(name), value)
                 except Exception:  # noqa: BLE001 - the value's classes can raise anything
                     ways = [()]
                 changes += [[name, *([*step] if isinstance(step, tuple) else step for step in way)] for way in ways]
@@ -89,7 +89,7 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     return _list_attributes(value) if is_record and not callable(value) and kind.__base__ is object else None
 
 
-def _list_nested_parts(pending: list[Any]) -> dict[int, Mapping[Any, Any]]:
+def list_nested_parts(pending: list[Any]) -> dict[int, Mapping[Any, Any]]:
     """Return the parts other than scalars of some values, and of those parts, by the identity of what holds them."""
     found: dict[int, Mapping[Any, Any]] = {}
     while pending:
@@ -111,12 +111,14 @@ def _list_attributes(value: Any) -> dict[str, Any]:
     return {name: item for name, item in found.items() if not isinstance(getattr(kind, name, None), cached_property)}
 
 
-class _Comparison:
+class Comparison:
+    """Compares values. `initial_parts` is what `list_nested_parts` has returned for the task's own objects."""
+
     def __init__(self, initial_parts: Mapping[int, Mapping[Any, Any]]) -> None:
         self._initial_parts = initial_parts
         self._visited = set[int]()
         self._compared: dict[tuple[int, int], tuple[bool, object, object]] = {}
-        """The answers of `_is_same`. Each keeps the identities of its objects from being reused."""
+        """The answers of `is_same`. Each keeps the identities of its objects from being reused."""
 
     def list_changes(self, before: Any, after: Any) -> list[tuple[Any, ...]]:
         """Return the way to each object that has changed, given a copy of a value and the task's own object."""
@@ -125,8 +127,9 @@ class _Comparison:
         self._visited.add(id(after))
         old_parts = list_parts(before) if type(before) is type(after) else None
         if old_parts is None:
-            return [] if self._is_same(before, after) else [()]
-        initial = self._initial_parts.get(id(after), {})
+            return [] if self.is_same(before, after) else [()]
+        noted = self._initial_parts.get(id(after), {})
+        initial = {key: part for key, part in noted.items() if type(old_parts.get(key)) is type(part)}
         ways = [(key, *way) for key, part in initial.items() for way in self.list_changes(old_parts[key], part)]
         if len(ways) > MAX_CHANGES:
             ways = [*dict.fromkeys((None, *way[1:]) for way in ways)]
@@ -148,7 +151,7 @@ class _Comparison:
             new = list_parts(after) or {}
         names = [*(old.keys() ^ new.keys())]
         for key, part in old.items():
-            if key in new and not (key in initial and initial[key] is new[key]) and not self._is_same(part, new[key]):
+            if key in new and not (key in initial and initial[key] is new[key]) and not self.is_same(part, new[key]):
                 names.append(key)
             if len(names) > MAX_CHANGES:
                 break
@@ -157,9 +160,10 @@ class _Comparison:
         return [()] if names or has_other_keys else []
 
     def _are_same(self, before: list[Any], after: list[Any]) -> bool:
-        return len(before) == len(after) and all(map(self._is_same, before, after))
+        return len(before) == len(after) and all(map(self.is_same, before, after))
 
-    def _is_same(self, before: Any, after: Any) -> bool:
+    def is_same(self, before: Any, after: Any) -> bool:
+        """Return whether two objects have the same type and the same value."""
         if before is after or type(before) is not type(after):
             return before is after
         if type(before) in _SCALARS:
@@ -176,7 +180,7 @@ class _Comparison:
             return False
         if (old := list_parts(before)) is not None:
             new = list_parts(after) or {}
-            return old.keys() == new.keys() and all(self._is_same(part, new[key]) for key, part in old.items())
+            return old.keys() == new.keys() and all(self.is_same(part, new[key]) for key, part in old.items())
         if kind.__module__ == "decimal":
             return repr(before) == repr(after)  # NaN is not equal to itself.
         if isinstance(before, (set, frozenset, bytearray)):
@@ -185,14 +189,14 @@ class _Comparison:
         if library in ("pandas", "polars", "pyarrow") and hasattr(kind, "equals"):
             labels = ("name", "names", "attrs", "index", "columns") if library == "pandas" else ()
             others = ([getattr(one, label) for label in labels if hasattr(kind, label)] for one in (before, after))
-            return bool(before.equals(after)) and self._is_same(*others)
+            return bool(before.equals(after)) and self.is_same(*others)
         if library == "torch" and hasattr(kind, "equal"):
             return bool(before.equal(after))
         if callable(before) and hasattr(before, "__qualname__"):
             return bool(before.__qualname__ == after.__qualname__)
         if hasattr(before, "__pydantic_private__"):
-            return self._is_same(*([_list_attributes(one), one.__pydantic_private__] for one in (before, after)))
-        return self._is_same(_reduce(before), _reduce(after))
+            return self.is_same(*([_list_attributes(one), one.__pydantic_private__] for one in (before, after)))
+        return self.is_same(_reduce(before), _reduce(after))
 
 
 def _reduce(value: Any) -> list[Any]:

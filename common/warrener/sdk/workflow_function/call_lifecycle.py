@@ -93,6 +93,7 @@ class CallLifecycle:
             call.changes = end["exception"][CHANGED_ARGUMENTS]
         else:
             call.originals = {}
+            call.variables = {}
         call.error = error
         call.arguments = {}
         call.path_names = frozenset()

@@ -51,6 +51,7 @@ class CallState:
         self._is_output = is_output
         self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
         self._task_roots: frozenset[int] | None = None
+        self._task_variables: dict[str, Any] = {}
         self._named_environment: dict[str, str] = {}
         self._worker_states: dict[str, dict[str, str]] = {}
 
@@ -119,6 +120,7 @@ class CallState:
             self._task_roots = roots
             own = {name: options.get(name) for name in ("env", "secrets")}
             self._named_environment = {}
+            self._task_variables = {}
             hidden |= self._host.get_caller().capture(
                 task.function,
                 own_variables=[name for variables in own.values() for name in variables or ()],
@@ -126,9 +128,12 @@ class CallState:
                 has_callbacks=key[1],
                 named_environment=self._named_environment if options.get("cache") else None,
                 later_imports=self._fingerprints.list_later_imports(roots) if self._fingerprints and roots else (),
+                originals=self._task_variables,
             )
             self._map_states = {key: (fields, hidden)}
         call.fields, hidden = self._map_states[key]
+        if not options.get("private_arguments"):
+            call.variables = self._task_variables
         self._values.add_hidden_arguments(call.arguments, hidden)
         if worker := options.get("worker"):
             self._check_worker_state(worker, hidden.get(VARIABLES_ARGUMENT, {}))

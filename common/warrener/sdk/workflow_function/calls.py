@@ -101,7 +101,8 @@ class Call:
         outputs: The paths of its declared outputs, in their shape.
         conflict: Why they cannot be used any more.
         originals: The arguments of a task that its caller may still use.
-        changes: What the task has changed in its copies of them.
+        variables: The values of the variables that it can read, by their names.
+        changes: What the task has changed in its copies of both.
     """
 
     def __init__(self, request: Request, name: str, number: int, owner: WorkflowCoroutine) -> None:
@@ -119,6 +120,7 @@ class Call:
         self.roots: frozenset[int] | None = None
         self.path_names: frozenset[PathName] = frozenset()
         self.originals: dict[str, Any] = {}
+        self.variables: Mapping[str, Any] = {}
         self.changes: Sequence[Sequence[Any]] = ()
         self.needs = list[Call]()
         self.sources = list[Call]()

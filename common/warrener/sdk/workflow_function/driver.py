@@ -282,7 +282,8 @@ class Driver:
 
     def submit(self, request: Request) -> Future[Any]:
         name = self._call_names.name_call(request)
-        return _CallFuture(self, self._add(request, name))
+        with self._originals.pause():
+            return _CallFuture(self, self._add(request, name))
 
     def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:
         if not requests:
@@ -300,7 +301,8 @@ class Driver:
             self._add(request, self._call_names.make_item_name(name, key), name, window)
             for request, key in zip(requests, keys)  # noqa: B905 - Python 3.9
         )
-        return [_CallFuture(self, call) for call in calls]
+        with self._originals.pause():
+            return [_CallFuture(self, call) for call in calls]
 
     def get_run(self) -> CurrentRun:
         return CurrentRun(self._run_id, self._load_state)
@@ -338,7 +340,11 @@ class Driver:
     def wait(self, calls: Sequence[Call]) -> None:
         """Block until some calls have ended, and order the function's later calls after them."""
         me = self._coroutines.get_current()
-        self._coroutines.block_on(me, calls)
+        with self._originals.pause():
+            self._coroutines.block_on(me, calls)
+            self._follow(me, calls)
+
+    def _follow(self, me: WorkflowCoroutine, calls: Sequence[Call]) -> None:
         calls = [call for call in calls if not call.is_hidden]
         self._count(me, calls, is_early=False)
         seen = list[Call]()
@@ -352,9 +358,9 @@ class Driver:
                 me.effects = _add_effects(me.effects, call)
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
         for call in (call for call in seen if call.changes):
-            self._originals.add(call.name, call.originals, call.changes)
+            self._originals.add(call.name, call.originals, call.changes, call.variables)
             call.originals = {}
-        self._originals.watch()
+            call.variables = {}
         me.awaited_files += (call for call in seen if call.source)
         for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
             me.last = call.coroutine.last if call.coroutine else me.last if call.n is None else call

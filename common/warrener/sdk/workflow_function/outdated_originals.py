@@ -1,4 +1,4 @@
-"""Fails a workflow function that uses the original of an argument which a task has changed in its own copy.
+"""Fails a workflow function that uses the original of an argument or a variable of which a task has changed its copy.
 
 In plain Python, the function would see that change. Once it has waited for such a call, the changed objects are
 *outdated*, and it must not pass them on, return them or read them. As long as any of them is still referenced, a trace
@@ -6,6 +6,10 @@ function sees each variable that the user's code loads, and follows the attribut
 clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken, or `order.name` if
 the task has only assigned `order.total`. What was made from the original before the call counts too, if it follows its
 changes: a view, an iterator, a bound method, or an array with the same memory.
+
+The value of a module's variable is outdated in the same way. If the task has assigned the variable, its old value may
+be used, but the variable must not be read until the function has assigned it too. A later task that reads the variable
+does not count, so the trace pauses while a call is made.
 """
 
 from __future__ import annotations
@@ -14,13 +18,17 @@ import gc
 import operator
 import sys
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from types import BuiltinMethodType, CodeType, FrameType, FunctionType, GeneratorType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
+from warrener.sdk.caller.state import format_variables
+from warrener.sdk.introspection.members import decode_key
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.values.changed_arguments import MAX_CHANGES, list_parts
+from warrener.sdk.values.changed_variables import ASSIGNED, hash_key
+from warrener.sdk.variables import get_member, is_code, locate
 
 _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
@@ -52,6 +60,13 @@ class _Original(NamedTuple):
     names: set[str] | None
 
 
+class _Assigned(NamedTuple):
+    """A variable that a task has assigned, with the `value` that it still has here."""
+
+    value: Any
+    change: str
+
+
 class OutdatedOriginals:
     """The outdated objects of one workflow function. `abort` fails its run with a message, for the current line."""
 
@@ -61,52 +76,120 @@ class OutdatedOriginals:
         self._harmless: dict[int, tuple[Any, int]] = {}
         """The large collections that hold nothing outdated, each with its length."""
         self._events = 0
+        self._assigned: dict[tuple[int, str], _Assigned] = {}
+        """The assigned variables, by the identity of their class, function or module's dictionary, and their name."""
+        self._variable_names: set[str] = set()
+        self._has_arguments = False
+        self._harmless_frames: set[int] = set()
 
-    def add(self, task: str, arguments: Mapping[str, Any], changes: Iterable[Sequence[Any]]) -> None:
-        """Note the result of `ArgumentWatcher.list_changes` for a call with these arguments."""
-        for name, *way in (change for change in changes if change[0] in arguments):
-            names = way.pop() if way and isinstance(way[-1], list) else None
-            values = [arguments[name]]
-            for step in way:
-                values = [part for value in values for part in _follow(value, step)]
-            change = f"{task} has changed its argument {name}"
-            if None in way or (names is None and any(len(list_parts(one) or ()) > MAX_CHANGES for one in values)):
-                change += f" (if more than {MAX_CHANGES} parts change, all count as changed)"
-            for value in (value for value in values if type(value) not in _SCALARS):
-                earlier = self._outdated[id(value)].names if id(value) in self._outdated else ()
-                known = None if names is None or earlier is None else {*names, *earlier}
-                self._outdated[id(value)] = _Original(value, change, known)
-            self._events += len(values)
-        self._harmless.clear()
+    def add(
+        self,
+        task: str,
+        arguments: Mapping[str, Any],
+        changes: Iterable[Sequence[Any]],
+        variables: Mapping[str, Any],
+    ) -> None:
+        """Note what a call has changed in its copies of these arguments and variables."""
+        counts = len(self._outdated), len(self._variable_names)
+        for name, *way in changes:
+            if name in arguments:
+                self._has_arguments = True
+                self._add_parts(arguments[name], way, f"{task} has changed its argument {name}")
+            elif name in variables:
+                change = f"{task} has changed the variable {format_variables([name])}"
+                self._variable_names.update(name.partition(":")[2].split("."))
+                if way == [ASSIGNED]:
+                    self._add_assigned(name, variables[name], change)
+                else:
+                    self._add_parts(variables[name], way, change)
+        if counts != (len(self._outdated), len(self._variable_names)):
+            self._harmless.clear()
+            self._harmless_frames.clear()
+
+    def _add_parts(self, root: Any, way: list[Any], change: str) -> None:
+        names = way.pop() if way and isinstance(way[-1], list) else None
+        values = [root]
+        for step in way:
+            values = [part for value in values for part in _follow(value, step)]
+        if None in way or (names is None and any(len(list_parts(one) or ()) > MAX_CHANGES for one in values)):
+            change += f" (if more than {MAX_CHANGES} parts change, all count as changed)"
+        for value in (value for value in values if type(value) not in _SCALARS):
+            known = self._outdated[id(value)].names if id(value) in self._outdated else set()
+            if known is not None and names is not None:
+                known.update(names)
+            self._outdated[id(value)] = _Original(value, change, None if names is None else known)
+        self._events += len(values)
+
+    def _add_assigned(self, name: str, value: Any, change: str) -> None:
+        try:
+            owner, key = locate(name)
+        except LookupError:
+            return
+        if get_member(owner, key) is not value:  # The function has assigned it since the call.
+            return
+        if is_code(owner) or "." not in name.partition(":")[2]:
+            self._assigned[id(owner), key] = _Assigned(value, change)
+        else:  # It is a part of a value that cannot be pickled as a whole.
+            part = decode_key(key)
+            self._add_parts(owner, [[part]] if isinstance(part, str) else [], change)
 
     def check(self, value: Any, use: str) -> None:
         """Fail the run if a value is outdated, or holds something that is. `use` says what is done with it."""
         if self._outdated and (change := self._find(value)):
+            self._refuse(change, use)
+
+    def _refuse(self, change: str, use: str) -> NoReturn:
+        sys.settrace(None)
+        self._abort(
+            f"{change}, but only in its own copy, and the workflow {use}. Let the task return the changed value, "
+            "and use only that, as in rows = clean(rows); or, if the change is not meant for the caller, "
+            "write @task(private_arguments=True)"
+        )
+
+    @contextmanager
+    def pause(self) -> Iterator[None]:
+        """Check nothing in this thread during a block, and `watch` afterwards."""
+        if self._outdated or self._assigned:
             sys.settrace(None)
-            self._abort(
-                f"{change}, but only in its own copy, and the workflow {use}. Let the task return the changed value, "
-                "and use only that, as in rows = clean(rows); or, if the change is not meant for the caller, "
-                "write @task(private_arguments=True)"
-            )
+        try:
+            yield
+        finally:
+            self.watch()
 
     def watch(self) -> None:
         """Check from now on what the user's code reads in this thread."""
-        if not self._outdated:
+        if not (self._outdated or self._assigned):
             return
-        sys.settrace(self._enter)  # Beside a tool of `sys.monitoring`, a frame gets no opcodes if it asks before this.
+        frames = []
         frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
         while frame is not None:
-            if _is_users(frame):
-                frame.f_trace = self._trace
-                frame.f_trace_opcodes = True
+            if _is_users(frame) and self._is_concerned(frame):
+                frames.append(frame)
             frame = frame.f_back
+        sys.settrace(self._enter)  # Beside a tool of `sys.monitoring`, a frame gets no opcodes if it asks before this.
+        for frame in frames:
+            frame.f_trace = self._trace
+            frame.f_trace_opcodes = True
+
+    def _is_concerned(self, frame: FrameType) -> bool:
+        """Return whether an active frame must be traced. A task's cache stays outdated, and must not slow down all."""
+        if self._has_arguments or frame.f_trace is not None:
+            return True
+        if id(frame) not in self._harmless_frames and self._can_reach(frame):
+            return True
+        self._harmless_frames.add(id(frame))
+        return False
+
+    def _can_reach(self, frame: FrameType) -> bool:
+        code = frame.f_code
+        if code.co_name.startswith("<") or not self._variable_names.isdisjoint(code.co_names):
+            return True
+        values = [*frame.f_locals.values(), *map(frame.f_globals.get, code.co_names)]
+        has_code = any(isinstance(value, (ModuleType, type)) and _is_users_code(value) for value in values)
+        return has_code or bool(self._find(values))
 
     def _enter(self, frame: FrameType, _event: str, _argument: Any) -> Any:
-        if not _is_users(frame):
-            return None
-        values = [*frame.f_locals.values(), *map(frame.f_globals.get, frame.f_code.co_names)]
-        has_code = any(isinstance(value, (ModuleType, type)) and _is_users_code(value) for value in values)
-        if not (has_code or frame.f_code.co_name.startswith("<") or self._find(values)):
+        if not (_is_users(frame) and self._can_reach(frame)):
             return None
         frame.f_trace = self._trace
         frame.f_trace_opcodes = True
@@ -118,7 +201,10 @@ class OutdatedOriginals:
         elif event == "opcode":
             steps, positions = _list_steps(frame.f_code)
             for position in positions.get(frame.f_lasti, ()):
-                self._check_load(frame, steps, position)
+                if steps[position].action == "store global":
+                    self._note_store(frame.f_globals, steps[position].operand)
+                else:
+                    self._check_load(frame, steps, position)
         return self._trace
 
     def _forget_unreferenced(self) -> None:
@@ -128,8 +214,9 @@ class OutdatedOriginals:
             for key in [*self._outdated]:  # A holder comes before its parts, and releases them.
                 if not (_is_shared(self._outdated[key], 0) or _has_shared_base(self._outdated[key].value)):
                     del self._outdated[key]
-            if not self._outdated:
+            if not (self._outdated or self._assigned):
                 self._harmless.clear()
+                self._has_arguments = False
                 sys.settrace(None)
 
     def _check_load(self, frame: FrameType, steps: Sequence[_Step], position: int) -> None:
@@ -140,20 +227,36 @@ class OutdatedOriginals:
                 return step.operand if step.action == "constant" else _MISSING
             return variables[step.operand] if step.operand in variables else frame.f_globals.get(step.operand, _MISSING)
 
-        value = {**variables} if steps[position].operand == "locals" else read(steps[position])
+        name = steps[position].operand
+        use = f"now reads the unchanged original through {name}"
+        value = {**variables} if name == "locals" else read(steps[position])
+        if self._assigned and name not in variables:
+            self._check_assigned((id(frame.f_globals), name), value, use)
+        self._check_expression(value, steps, position, read, use)
+
+    def _check_expression(
+        self, value: Any, steps: Sequence[_Step], position: int, read: Callable[[_Step], Any], use: str
+    ) -> None:
+        """Follow the attributes and subscripts after the variable at a position, which has a value."""
         end = position + 1
         while type(value) not in _SCALARS:
             action, key, following = _read_access(value, steps, end, read)
             original = self._outdated.get(id(value))
+            if original and steps[end] == ("attribute", "clear") and isinstance(value, (list, dict, set)):
+                del self._outdated[id(value)]
+                return
             if original and not self._admit(original, key, is_store=action == "store"):
                 break
             if not original and not _is_array(value) and self._find_viewed(value):
                 break
             if action == "store":
+                self._note_store(value, key)
                 return
             if action == "attribute" and _is_array(value) and key not in _ARRAY_SHAPES:
                 break
             part = _get_attribute(value, key) if action == "attribute" else _get_item(value, key)
+            if action == "attribute" and self._assigned:
+                self._check_assigned((id(_find_owner(value, key)), key), part, use)
             if action == "attribute" and part is _MISSING:
                 return  # A method of the user's is traced itself.
             if part is _MISSING:
@@ -162,17 +265,27 @@ class OutdatedOriginals:
                 break
             value = part
             end = following
-        self.check(value, f"now reads the unchanged original through {steps[position].operand}")
+        self.check(value, use)
+
+    def _note_store(self, owner: Any, key: Any) -> None:
+        if type(key) is str:
+            self._assigned.pop((id(vars(owner) if isinstance(owner, ModuleType) else owner), key), None)
+
+    def _check_assigned(self, key: tuple[int, str], value: Any, use: str) -> None:
+        assigned = self._assigned.get(key)
+        if assigned is not None and assigned.value is value:  # Otherwise it has been assigned, as by `setattr`.
+            self._refuse(assigned.change, use)
 
     def _admit(self, original: _Original, name: Any, *, is_store: bool) -> bool:
         """Return whether a part of an outdated object may be used. One that is assigned is up to date from then on."""
         if original.names is None or type(name) is not str:
             return False
+        forms = {name, hash_key(name)}
         if is_store:
-            original.names.discard(name)
+            original.names.difference_update(forms)
             if not original.names:
                 del self._outdated[id(original.value)]
-        return name not in original.names
+        return original.names.isdisjoint(forms)
 
     def _find_viewed(self, value: Any) -> str:
         """Return the description of the change of an outdated object that a value is a view of, if there is one."""
@@ -262,6 +375,8 @@ def _follow(value: Any, step: Any) -> Iterable[Any]:
 
 def _read_access(value: Any, steps: Sequence[_Step], start: int, read: Callable[[_Step], Any]) -> tuple[str, Any, int]:
     """Return what some steps do with a value, the name or the key that they use, and the position after them."""
+    if steps[start].action == "copy" and steps[start + 1].action == "attribute":  # As in `order.total += 1`.
+        start += 1
     action, name = steps[start]
     if action == "store attribute":
         return "store", name, start + 1
@@ -321,9 +436,21 @@ def _is_blind(value: Any, steps: Sequence[_Step], start: int, end: int) -> bool:
 
 
 def _get_attribute(value: Any, name: str) -> Any:
-    """Return an attribute that an object stores, without running any of the user's code."""
+    """Return an attribute that an object or its class stores, without running any of the user's code."""
     part = getattr(value, "__dict__", {}).get(name, _MISSING)
-    return (list_parts(value) or {}).get(name, _MISSING) if part is _MISSING else part
+    if part is _MISSING:
+        part = (list_parts(value) or {}).get(name, _MISSING)
+    if part is _MISSING and (owner := _find_owner(value, name)) is not None and isinstance(owner, type):
+        part = _MISSING if is_code(vars(owner)[name]) else vars(owner)[name]
+    return part
+
+
+def _find_owner(value: Any, name: str) -> Any:
+    """Return the module's dictionary, the object or the class that stores an attribute of a value, or None."""
+    if isinstance(value, ModuleType):
+        return vars(value)
+    owners = value.__mro__ if isinstance(value, type) else (value, *type(value).__mro__)
+    return next((owner for owner in owners if name in getattr(owner, "__dict__", ())), None)
 
 
 def _get_item(collection: Any, key: Any) -> Any:
@@ -341,7 +468,7 @@ def _get_item(collection: Any, key: Any) -> Any:
 
 @lru_cache(maxsize=1_024)
 def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
-    """Return the steps of some code, and for the offset of each instruction the positions of the variables it loads."""
+    """Return the steps of some code, and for the offset of each instruction the positions of the variables it uses."""
     import dis
 
     steps = [_Step("other")]
@@ -361,7 +488,7 @@ def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
             new = [_Step("slice", 2), _Step("item")]
         else:
             new = [] if name in _IGNORED else [_make_step(name, instruction.argval, instruction.argrepr)]
-        loads = [len(steps) + n for n, step in enumerate(new) if step.action == "load"]
+        loads = [len(steps) + n for n, step in enumerate(new) if step.action in ("load", "store global")]
         positions.update(dict.fromkeys((offset, instruction.offset), loads))
         steps += new
         offset = offset if name == "EXTENDED_ARG" else None
@@ -386,6 +513,7 @@ def _make_step(name: str, operand: Any, text: str) -> _Step:
         "LOAD_ATTR": "attribute", "LOAD_METHOD": "attribute", "STORE_ATTR": "store attribute", "GET_ITER": "iterate",
         "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store", "CALL": "call",
         "CALL_FUNCTION": "call", "CALL_METHOD": "call", "CONTAINS_OP": "contains", "BUILD_SLICE": "slice",
-        "BUILD_STRING": "join", "BUILD_TUPLE": "tuple",
+        "BUILD_STRING": "join", "BUILD_TUPLE": "tuple", "STORE_GLOBAL": "store global", "COPY": "copy",
+        "DUP_TOP": "copy",
     }  # fmt: skip
     return _Step(actions.get(name, "other"), operand)

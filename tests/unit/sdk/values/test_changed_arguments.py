@@ -90,7 +90,7 @@ def run_function(body: str) -> str:
             exec(change, {"x": copy})
         else:
             (copy.weights if isinstance(copy, Model) else copy["a"] if isinstance(copy, dict) else copy).clear()
-        originals.add("clean", {"rows": rows}, watcher.list_changes())
+        originals.add("clean", {"rows": rows}, watcher.list_changes(), {})
         del rows, watcher
         originals.watch()
         return copy
