@@ -58,6 +58,7 @@ _JOB_MODULES = (
     "traceback",
     "warrener.sdk.caller.state",
     "warrener.sdk.values.changed_arguments",
+    "warrener.sdk.values.changed_variables",
     "warrener.sdk.decorators",
     "warrener.sdk.exceptions",
     "warrener.sdk.task_process.job_effects",

@@ -10,7 +10,7 @@ the program that has started the run. Only the variables that the function can r
 
 In the second case the job finds the value among the `ImportValues` on the caller's host. On another host, or with its
 own environment, it keeps its own value, as it must for `DEVICE = "cuda" if …`, and reports the name. It must not use
-its own timestamp, though; see `warrener.sdk.caller.changing_variables`.
+its own timestamp, though; see `warrener.sdk.task_process.changing_variables`.
 
 A call has two hidden arguments. `VARIABLES_ARGUMENT` has the digests, which are a part of the call's key.
 `STATE_ARGUMENT` has the rest:

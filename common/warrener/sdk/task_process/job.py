@@ -164,8 +164,8 @@ class FunctionCall:
             return "changed files or a started program"
         if self._request["is_dynamic"]:
             watcher = self._variables = VariableWatcher()
-            names = {*self.decode_hidden_argument(VARIABLES_ARGUMENT), *(imports.digests if imports else ())}
-            watcher.hash_imported(names, self._directory_after_import)
+            read = {*self.decode_hidden_argument(VARIABLES_ARGUMENT), *(imports.digests if imports else ())}
+            watcher.hash_imported(read, self._directory_after_import)
             self._finder.on_import = lambda _: watcher.own.clear()  # Another module may change these variables.
         return ""
 
@@ -240,7 +240,7 @@ class FunctionCall:
         imported = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
         watcher = self._variables = (self._variables or VariableWatcher()) if self._request["is_dynamic"] else None
         try:
-            taken = take_import_values(imported, source, directory, watcher and watcher.own)
+            taken = take_import_values(imported, source, directory, watcher.own if watcher else None)
             apply_changes(state, is_private=self._is_private)
         except SerializationError as error:
             self.is_retryable = False
@@ -255,7 +255,7 @@ class FunctionCall:
         """Return the result of `block_changing_variables` for the variables in which this process has its own value."""
         if not (own and self._request["is_dynamic"]):  # The processes of an executor may have values of their own.
             return []
-        from warrener.sdk.caller.changing_variables import block_changing_variables
+        from warrener.sdk.task_process.changing_variables import block_changing_variables
 
         unread = self.decode_hidden_argument(CODE_ARGUMENT).get("unread", ())
         with unwatched():

@@ -21,6 +21,7 @@ from typing import Any
 MAX_CHANGES = 20
 """If more parts or names of an object have changed than this, all of them count as changed."""
 _MAX_SMALL_ITEMS = 200
+_NAMESPACES = (("types", "SimpleNamespace"), ("argparse", "Namespace"))
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 
 
@@ -85,8 +86,9 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     from warrener.sdk.introspection.user_modules import is_user_module
 
     kind = type(value)
-    is_record = kind.__name__ in ("SimpleNamespace", "Namespace") or is_user_module(sys.modules.get(kind.__module__))
-    return _list_attributes(value) if is_record and not callable(value) and kind.__base__ is object else None
+    is_own = is_user_module(sys.modules.get(kind.__module__)) and kind.__base__ is object
+    is_record = is_own or (kind.__module__, kind.__name__) in _NAMESPACES
+    return _list_attributes(value) if is_record and not callable(value) else None
 
 
 def list_nested_parts(pending: list[Any]) -> dict[int, Mapping[Any, Any]]:
@@ -181,10 +183,14 @@ class Comparison:
         if (old := list_parts(before)) is not None:
             new = list_parts(after) or {}
             return old.keys() == new.keys() and all(self.is_same(part, new[key]) for key, part in old.items())
+        if kind is bytearray:
+            return bool(before == after)
         if kind.__module__ == "decimal":
             return repr(before) == repr(after)  # NaN is not equal to itself.
-        if isinstance(before, (set, frozenset, bytearray)):
-            return bool(before == after)
+        if isinstance(before, (set, frozenset)):  # Most objects are not equal to their copies.
+            gone, added = before - after, after - before
+            is_small = len(gone) == len(added) <= _MAX_SMALL_ITEMS
+            return is_small and all(any(self.is_same(one, other) for other in added) for one in gone)
         library = kind.__module__.partition(".")[0]
         if library in ("pandas", "polars", "pyarrow") and hasattr(kind, "equals"):
             labels = ("name", "names", "attrs", "index", "columns") if library == "pandas" else ()
@@ -196,7 +202,10 @@ class Comparison:
             return bool(before.__qualname__ == after.__qualname__)
         if hasattr(before, "__pydantic_private__"):
             return self.is_same(*([_list_attributes(one), one.__pydantic_private__] for one in (before, after)))
-        return self.is_same(_reduce(before), _reduce(after))
+        return self._has_same_state(kind, _reduce(before), _reduce(after))
+
+    def _has_same_state(self, _kind: type, before: list[Any], after: list[Any]) -> bool:
+        return self.is_same(before, after)
 
 
 def _reduce(value: Any) -> list[Any]:

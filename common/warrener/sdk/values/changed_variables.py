@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from warrener.sdk import variables
 from warrener.sdk.caller.random_streams import is_generator
 from warrener.sdk.caller.state import ImportValues
+from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.values.changed_arguments import Comparison, list_nested_parts
 from warrener.sdk.variables import MISSING, Digest
@@ -41,10 +42,19 @@ class _Watched(NamedTuple):
 
 
 class _VariableComparison(Comparison):
-    """Ignores the state of random generators, because each task draws its own numbers."""
+    """Ignores what merely using a variable changes: the state of a random generator, and the caches of a library."""
 
     def is_same(self, before: Any, after: Any) -> bool:
-        return (is_generator(before) and is_generator(after)) or super().is_same(before, after)
+        # Every query changes the records that SQLAlchemy's tables keep, and a copy of a table has others again.
+        is_ignored = is_generator(before) or type(before).__module__.startswith("sqlalchemy.")
+        return (is_ignored and type(before) is type(after)) or super().is_same(before, after)
+
+    def _has_same_state(self, kind: type, before: list[Any], after: list[Any]) -> bool:
+        states = [*before[1:2], *after[1:2]]
+        if [*map(type, states)] == [dict, dict] and not is_user_module(sys.modules.get(kind.__module__)):
+            caches = {name for name in after[1] if before[1].get(name) is None and _may_be_cache(kind, str(name))}
+            before[1], after[1] = ({name: one[name] for name in one if name not in caches} for one in states)
+        return self.is_same(before, after)
 
 
 class VariableWatcher:
@@ -144,6 +154,12 @@ def hash_key(key: str) -> str:
     return f"#{binascii.crc32(key.encode('utf-8', 'replace')):08x}"
 
 
+def _may_be_cache(kind: type, name: str) -> bool:
+    """Return whether an attribute is private, or is kept by something like `cached_property`."""
+    found = next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
+    return name.startswith("_") or (hasattr(type(found), "__get__") and not hasattr(type(found), "__set__"))
+
+
 def _encode_step(step: Any) -> Any:
     return [*map(hash_key, step)] if isinstance(step, tuple) else step
 
@@ -154,7 +170,7 @@ def _get_length(value: Any) -> int | None:
 
 def _is_same(before: Any, after: Any) -> bool:
     with suppress(Exception):  # The value's classes can raise anything.
-        return _VariableComparison({}).is_same(before, after)
+        return Comparison({}).is_same(before, after)
     return False
 
 

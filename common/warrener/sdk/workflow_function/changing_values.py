@@ -159,9 +159,9 @@ def _follow_argument(
     parameters = inspect.signature(helper.function).parameters
     names = [*parameters]
     if isinstance(node, ast.keyword) and node.arg in parameters:
-        names = [node.arg]
+        names = [str(node.arg)]
     elif node in call.args and ast.Starred not in map(type, call.args):
-        names = names[call.args.index(node) :][:1] or names  # type: ignore[arg-type]
+        names = names[call.args.index(node) :][:1] or names
         names += (name for name, one in parameters.items() if one.kind is one.VAR_POSITIONAL)
     return _list_reads([ast.Name(name, ast.Store()) for name in names], helper)
 
@@ -208,7 +208,7 @@ def _read_body(function: Callable[..., Any]) -> Body:
 def resolve_call(call: ast.Call, namespace: dict[str, Any]) -> object:
     """Return what a call calls if a global name or a module leads to that. For a workflow, it is the plain function."""
     top, *attributes = ast.unparse(call.func).split(".")
-    called = namespace.get(top, sys.modules.get(top))  # The function itself may import the module.
+    called: Any = namespace.get(top, sys.modules.get(top))  # The function itself may import the module.
     for attribute in attributes:
         if not _is_workflow(called):  # It may be submitted or mapped.
             called = getattr(called, attribute, None) if isinstance(called, (ModuleType, type)) else None

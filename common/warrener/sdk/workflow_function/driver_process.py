@@ -122,8 +122,7 @@ class DriverProcess:
             self.set_replaying(is_replaying=False)
             raise
         PROCESS_RUNNER.append(self._driver)
-        if self._driver.is_replaying:
-            self._guard_replay(next((entry["time"] for entry in first["entries"] if "time" in entry), 0))
+        self._guard_replay(first["entries"])
         end, error = self._driver.run(workflow, args, kwargs)
         if error is None and self._effects is not None:
             self._effects.check_packaged_files(has_run=True)
@@ -297,13 +296,15 @@ class DriverProcess:
 
             return list_readings(self._function, lambda filename: filename.startswith(self._request["code"]))
 
-    def _guard_replay(self, started_s: float) -> None:
+    def _guard_replay(self, entries: Sequence[dict[str, Any]]) -> None:
         def abort(filename: str, line: int, message: str) -> NoReturn:
             self.abort(f"{self._call.sources.get_display_name(filename)}:{line}: {message}")
 
-        if self._readings:
+        is_cancelled = any("cancelled_at" in entry for entry in entries)  # The function must still get to clean up.
+        if self._driver.is_replaying and not is_cancelled and self._readings:
             from warrener.sdk.workflow_function.changing_values import ReplayGuard
 
+            started_s = next((entry["time"] for entry in entries if "time" in entry), 0)
             ReplayGuard(self._readings, lambda: self._driver.is_replaying, started_s, abort).start()
 
     def fetch(self, node: Any, source: Source) -> None:

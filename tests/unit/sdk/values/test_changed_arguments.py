@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import sys
+from argparse import Namespace
 from collections import Counter, defaultdict, deque
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -50,6 +51,7 @@ def make_frame() -> pd.DataFrame:
     ({"a": [1]}, "x['a'] = [2]", [[["a"]]]), ({"a": [1]}, "x['a'] = [1]", []), ([[2], [1]], "x.sort()", [[]]),
     ([[1]], "x.append(1); x[0].clear()", [[], [0]]), ({1: [1]}, "x.pop(1).clear()", [[], [0]]),
     ([{"a": n} for n in range(30)], "for y in x: y['b'] = 1", [[None, ["b"]]]),
+    (Namespace(a=1, b=2), "x.a = 3", [[["a"]]]), ({1, 2}, "x ^= {2, 3}", [[]]),
     ([{1}], "x[0].add(2)", [[0]]),
     (([1],), "x[0].clear()", [[0]]), (defaultdict(list), "x['k']", [[["k"]]]),
     (Counter("a"), "x['k']", []),

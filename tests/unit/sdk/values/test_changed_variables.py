@@ -156,6 +156,16 @@ def test_function_that_cannot_reach_the_cache_of_a_task_is_not_traced(import_mod
         sys.settrace(previous)
 
 
+def test_using_the_objects_of_a_library_is_no_change(import_module: Any) -> None:
+    source = "import httpx, sqlalchemy as sa\nROWS = [httpx.Headers(), sa.Table('t', sa.MetaData(), sa.Column('a'))]"
+    job = import_module(source)
+    start_watching(watcher := VariableWatcher())
+    exec("ROWS[0].encoding, str(sa.select(ROWS[1]))", vars(job))
+    assert watcher.list_changes(NAMES) == []
+    job.ROWS[0]["accept"] = "text/csv"
+    assert watcher.list_changes(NAMES) == [["changing:ROWS", 0]]
+
+
 def test_change_does_not_show_the_keys_of_a_cache(import_module: Any) -> None:
     job = import_module()
     start_watching(watcher := VariableWatcher())

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 import pytest
 
-from warrener.sdk.caller.changing_variables import block_changing_variables
+from warrener.sdk.task_process.changing_variables import block_changing_variables
 
 HEADER = """
 import os, random, time, uuid
