@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 _CLIENT = """\
-import contextlib, os, socket
+import contextlib, os, socket, sys
 
 PORT = {port}
 
@@ -24,6 +24,11 @@ def report(event, tag="-"):
         connection.sendall(f"{{event}} {{tag}} {{os.getpid()}} {{os.environ.get('WARRENER_RUN')}}\\n".encode())
         if connection.recv(1) == b"!":
             raise ConnectionError("the source is down")
+
+def report_function():
+    # If Warrener saw this connection, no wait would release the function's process.
+    with getattr(sys.modules.get("warrener.sdk.watching.audit_events"), "unwatched", contextlib.nullcontext)():
+        report("function")
 
 @contextlib.contextmanager
 def execution(tag):

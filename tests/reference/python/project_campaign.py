@@ -45,8 +45,12 @@ _TIMEOUT_S = 120.0
 _ERROR_PATTERN = re.compile(r"^(?=[\w.]+Error: )", re.MULTILINE)
 _WARRENER = str(Path(sys.executable).with_name("warrener"))
 _PLAIN_DECORATORS = """\
+from datetime import UTC, datetime
 from time import sleep
 from types import SimpleNamespace
+
+def now():
+    return datetime.now(UTC)
 
 def task(function=None, **options):
     if function is None:

@@ -23,7 +23,8 @@ _EXPLANATION_PATTERN = re.compile(
     re.IGNORECASE,
 )
 """The line of a failure with which Warrener refuses to go on. Any other failure is wrong."""
-_CHANGED_ARGUMENT_PATTERN = re.compile(r"has changed its argument (\w+)")
+_CHANGED_ARGUMENT_PATTERN = re.compile(r"has changed (?:its argument|the variable) (\w+)")
+_CLOCK_REFUSAL = "would give it another value"
 
 
 class Verdict(StrEnum):
@@ -33,7 +34,7 @@ class Verdict(StrEnum):
     REFUSED = "refused"
     """The run has failed with an explanation, and what finished calls had written is intact."""
     OUTDATED = "outdated"
-    """The function uses the original of a changed argument. The run has failed with its name, before any damage."""
+    """The function uses the original of a changed argument or variable. The run has named it, before any damage."""
     REPEATED = "repeated"
     """A linked run had to repeat a call whose files were gone. It also repeated later calls, as documented."""
     WRONG = "wrong"
@@ -102,10 +103,10 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
     assert plain.result is not None, plain.error
     if repeated_requests := found.requests - plain.requests:
         return Outcome(Verdict.WRONG, "repeated requests", str(sorted(repeated_requests)))
-    if project.outdated_argument or _CHANGED_ARGUMENT_PATTERN.search(found.error):
+    if _CHANGED_ARGUMENT_PATTERN.search(found.error) or (project.outdated_argument and found.result is not None):
         return _judge_changed_argument(project, plain, found)
     if found.result is None:
-        return _judge_failure(plain, found)
+        return _judge_failure(project, plain, found, tolerance)
     extra = set(found.started - plain.started)
     failed = plain.started.keys() - plain.ended if tolerance.is_linked else set()  # A linked run tries them again.
     excused = {tag for tag in extra & (tolerance.interrupted | failed) if found.started[tag] == 2}
@@ -170,7 +171,9 @@ def _judge_changed_argument(project: Project, plain: Observation, found: Observa
     return Outcome(Verdict.WRONG, "refused although the original is not used", found.error)
 
 
-def _judge_failure(plain: Observation, found: Observation) -> Outcome:
+def _judge_failure(project: Project, plain: Observation, found: Observation, tolerance: Tolerance) -> Outcome:
+    if _CLOCK_REFUSAL in found.error and not (project.keeps_reading and tolerance.interrupted):
+        return Outcome(Verdict.WRONG, "refused although no reading of the clock was lost", found.error)
     explanation = _EXPLANATION_PATTERN.search(found.error)
     if explanation is None:
         return Outcome(Verdict.WRONG, f"failure: {_generalize(found.error)}", found.error)

@@ -12,14 +12,17 @@ import re
 import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
+
+from tests.reference.python.state_steps import write_clock_step, write_variable_step
 
 _IMPORTS = """\
-import argparse, contextlib, datetime, json, os, shutil, sqlite3, subprocess, sys, tempfile, threading
+import argparse, contextlib, datetime, json, os, shutil, sqlite3, subprocess, sys, tempfile, threading, time
 from pathlib import Path
 
 import helpers
-from probe import execution, report
-from warrener import sleep, task, workflow
+from probe import execution, report_function
+from warrener import now, sleep, task, workflow
 
 LEDGER = Path("ledger.txt")
 DATABASE = "sales.db"
@@ -148,11 +151,12 @@ class Project:
         arguments: The command line of the first and of the second run.
         inputs: The files that arrive before the first and before the second run.
         redone_steps: The steps whose files the function deletes, or whose directory is new in each execution.
-        volatile_steps: The steps in which the function itself reads a file that later tasks may change.
+        volatile_steps: The steps in which the function itself reads the clock, or a file that later tasks may change.
         cached_steps: The steps that have a call with `cache=True`.
         submitting_steps: The steps with futures, where one failure ends the function while other calls are running.
         sleeps: Whether the function calls `sleep`, after which it may be replayed.
-        outdated_argument: The name of an argument that a task changes, and whose original the function then uses.
+        keeps_reading: Whether it uses a reading of the clock for more than a log, so that a replay may be refused.
+        outdated_argument: The argument or the variable that a task changes, and whose original the function then uses.
         reads_unchanged_part: Whether the function reads a part of such an original that the task has left alone.
     """
 
@@ -164,6 +168,7 @@ class Project:
     cached_steps: set[int] = field(default_factory=set)
     submitting_steps: set[int] = field(default_factory=set)
     sleeps: bool = False
+    keeps_reading: bool = False
     outdated_argument: str = ""
     reads_unchanged_part: bool = False
 
@@ -177,6 +182,9 @@ class _Writer:
     def __init__(self, seed: int) -> None:
         self._seed = seed
         self._random = random.Random(seed)
+        self._state_choices = random.Random(f"state {seed}")
+        """Decides on the steps with clocks and variables, so that they leave the other steps of a seed as they are."""
+        self._definitions: list[str] = []
         self._project = Project()
         self._step = 0
         self._has_command_line = self._chance(0.35)
@@ -191,7 +199,11 @@ class _Writer:
         return f"t{self._step}"
 
     def write(self) -> Project:
-        steps = [self._write_step() for _ in range(self._random.randint(3, 6))]
+        writers = [self._write_step] * self._random.randint(3, 6)
+        for write, probability in ((self._change_variable, 0.4), (self._wait_after_clock, 0.3)):
+            if self._state_choices.random() < probability:
+                writers.insert(self._state_choices.randint(0, len(writers)), partial(self._number, write))
+        steps = [write() for write in writers]
         if self._has_stamp:
             steps.append(self._number(self._save_stamped))
         if self._has_command_line:
@@ -200,12 +212,14 @@ class _Writer:
         if main_block:
             steps.append(self._number(self._observe))
         steps.append(self._number(self._read))
-        body = "\n".join(["global FACTOR", "report('function')", "value = day", "seen = {}", *steps, "return seen"])
+        if self._state_choices.random() < 0.04:
+            steps.append(self._number(partial(self._change_variable, uses_original=True)))
+        body = "\n".join(["global FACTOR", "report_function()", "value = day", "seen = {}", *steps, "return seen"])
         function = f"@workflow(name='flow{self._seed}')\ndef main(day):\n{_indent(body)}\n"
         day = "OPTIONS.day" if self._has_command_line else "int(Path('day.txt').read_text())"
         main_block.append(f"print('RESULT', json.dumps(main.run(day={day}), default=repr))")
         script = "if __name__ == '__main__':\n" + _indent("\n".join(main_block)) + "\n"
-        parts = [_IMPORTS, self._write_top_level(), *_write_tasks(body), function, script]
+        parts = [_IMPORTS, self._write_top_level(), *self._definitions, *_write_tasks(body), function, script]
         self._project.sources = {"flow.py": "\n".join(parts), "helpers.py": _HELPERS}
         return self._project
 
@@ -452,6 +466,21 @@ class _Writer:
     def _sleep(self) -> str:
         self._project.sleeps = True
         return "sleep(0.2)"
+
+    def _change_variable(self, *, uses_original: bool = False) -> str:
+        step = write_variable_step(self._state_choices, self._step, uses_original=uses_original)
+        self._definitions.append(step.definitions)
+        if uses_original:
+            self._project.outdated_argument = f"STATE{self._step}"
+        return step.code
+
+    def _wait_after_clock(self) -> str:
+        self._project.sleeps = True
+        self._project.keeps_reading = self._state_choices.random() < 0.5
+        self._project.volatile_steps.add(self._step)
+        step = write_clock_step(self._state_choices, self._step, keeps_reading=self._project.keeps_reading)
+        self._definitions.append(step.definitions)
+        return step.code
 
 
 def _write_tasks(workflow: str) -> list[str]:

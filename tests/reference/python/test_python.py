@@ -31,7 +31,7 @@ def test_workflows_do_what_plain_python_does(tmp_path: Path, seeds: range, *, ki
 
 @pytest.mark.parametrize(
     ("seeds", "package_seeds", "max_refused"),
-    [(range(1, 4), [14], 0), pytest.param([0, *range(4, 46)], range(25), 3, marks=pytest.mark.slow)],
+    [(range(1, 4), [14], 0), pytest.param([0, *range(4, 46)], range(25), 4, marks=pytest.mark.slow)],
 )
 def test_scripts_with_shared_files_do_what_plain_python_does(
     tmp_path: Path, seeds: Sequence[int], package_seeds: Sequence[int], max_refused: int
