@@ -9,11 +9,14 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 import threading
 import time
+import venv
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -83,6 +86,8 @@ class Mode(StrEnum):
     """It runs twice, with the cache, and with new files, an edit or another command line in between."""
     RERUN = "rerun"
     """A call fails once, and `warrener rerun` continues."""
+    UPGRADE = "upgrade"
+    """Likewise, but a package is upgraded first. The rerun must ask, unless it has no uncached work to keep."""
     CTRL_C = "ctrl-c"
     """The command gets SIGINT during a call, and is repeated."""
     KILL_FUNCTION = "kill-function"
@@ -94,7 +99,7 @@ class Mode(StrEnum):
 _MIX = [
     *[Mode.ONCE, Mode.TWICE, Mode.RERUN, Mode.CTRL_C, Mode.KILL_FUNCTION, Mode.KILL_SERVER],
     *[Mode.ONCE, Mode.TWICE, Mode.ONCE, Mode.RERUN, Mode.ONCE, Mode.TWICE, Mode.CTRL_C],
-    *[Mode.ONCE, Mode.TWICE, Mode.ONCE, Mode.RERUN, Mode.ONCE, Mode.TWICE, Mode.ONCE],
+    *[Mode.UPGRADE, Mode.TWICE, Mode.ONCE, Mode.RERUN, Mode.UPGRADE, Mode.TWICE, Mode.ONCE],
 ]
 
 
@@ -205,11 +210,11 @@ class ProjectCampaign:
             finally:
                 if case.mode is Mode.KILL_SERVER:
                     script.kill_server()
-        self._count(calls=found.started.total())
+        self._count(calls=found.started.total(), questions=script.has_asked)
         interrupted = {fault.tag}
         if not fault.raises or get_step(fault.tag) in project.submitting_steps:
             interrupted = {tag for tag in found.started if get_parallel_group(tag) == get_parallel_group(fault.tag)}
-        tolerance = Tolerance(interrupted | {fault.tag}, is_linked=case.mode in (Mode.RERUN, Mode.CTRL_C))
+        tolerance = Tolerance(interrupted | {fault.tag}, is_linked=case.mode in (Mode.RERUN, Mode.UPGRADE, Mode.CTRL_C))
         outcome = compare(project, expected[0], found, tolerance)
         return Outcome(
             outcome.verdict, outcome.reason, f"disturbed at the {fault.event} of {fault.tag}\n{outcome.details}"
@@ -236,7 +241,7 @@ def _choose_fault(case: Case, plain: Observation) -> Fault | None:
     choices = random.Random(f"fault {case.seed}")
     tag = choices.choice(list(plain.started))
     event = "end" if tag in plain.ended and choices.random() < 0.4 else "start"
-    return Fault(event, tag, raises=case.mode is Mode.RERUN)
+    return Fault(event, tag, raises=case.mode in (Mode.RERUN, Mode.UPGRADE))
 
 
 def _connect(state: Path) -> Client:
@@ -273,6 +278,8 @@ class _Script:
         self._probe = probe
         self._state = Path(env["WARRENER_STATE"])
         self._commands = 0
+        self.has_asked = False
+        """Whether a rerun has asked about an upgrade."""
 
     @property
     def _log(self) -> Path:
@@ -287,7 +294,8 @@ class _Script:
     def run_with_fault(self, mode: Mode) -> Observation:
         """Run the script until the probe's fault, disturb it, and continue as a user would."""
         _write_files(self._directory, self._project.inputs[0])
-        with self._start(sys.executable, "flow.py", *self._project.arguments[0]) as process:
+        python = self._install_package("1.0") if mode is Mode.UPGRADE else sys.executable
+        with self._start(python, "flow.py", *self._project.arguments[0]) as process:
             if not self._wait_for_fault(process):
                 return self._observe_script()
             if mode is Mode.CTRL_C:
@@ -304,7 +312,21 @@ class _Script:
         self._probe.released.set()
         if mode is Mode.KILL_FUNCTION:
             return self._observe_script()
-        return self._rerun() if mode is Mode.RERUN else self._run_to_end(0)
+        if mode is Mode.UPGRADE:
+            self._install_package("1.1")
+            return self._rerun()
+        return self._rerun("--choose", "keep-work") if mode is Mode.RERUN else self._run_to_end(0)
+
+    def _install_package(self, version: str) -> str:
+        """Give the project an environment with a version of a package that nothing imports. Return its Python."""
+        root = self._directory.with_name("environment")
+        venv.create(root)
+        (site,) = root.glob("lib/*/site-packages")
+        (site / "warrener.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})")
+        for old in site.glob("receipts-*"):
+            shutil.rmtree(old)
+        _write_files(site, {f"receipts-{version}.dist-info/METADATA": f"Name: receipts\nVersion: {version}\n"})
+        return str(root / "bin/python")
 
     def cancel(self) -> None:
         """Stop a run that does not end, so that it does not slow down the others."""
@@ -353,10 +375,14 @@ class _Script:
         # A notice of a replay before the script's own exception does not explain the failure.
         return observe(self._directory, self._probe, None, _ERROR_PATTERN.split(output)[-1])
 
-    def _rerun(self) -> Observation:
-        with self._start(_WARRENER, "rerun", self._probe.run_id, "--json", "--choose", "keep-work") as process:
-            if process.wait(_TIMEOUT_S):
-                return observe(self._directory, self._probe, None, self._log.read_text())
+    def _rerun(self, *options: str) -> Observation:
+        with self._start(_WARRENER, "rerun", self._probe.run_id, "--json", *options) as process:
+            has_failed = process.wait(_TIMEOUT_S) != 0
+        if has_failed and not options and "keep-work" in self._log.read_text():
+            self.has_asked = "receipts changed" in self._log.read_text()
+            return self._rerun("--choose", "keep-work")
+        if has_failed:
+            return observe(self._directory, self._probe, None, self._log.read_text())
         run_id = json.loads(self._log.read_text())[0]["id"]
         with _connect(self._state) as client:
             try:

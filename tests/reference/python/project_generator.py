@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from tests.reference.python.state_steps import write_clock_step, write_variable_step
+from tests.reference.python.state_steps import OUTSIDE_FILE, write_clock_step, write_outside_step, write_variable_step
 
 _IMPORTS = """\
 import argparse, contextlib, datetime, json, os, shutil, sqlite3, subprocess, sys, tempfile, threading, time
@@ -200,7 +200,11 @@ class _Writer:
 
     def write(self) -> Project:
         writers = [self._write_step] * self._random.randint(3, 6)
-        for write, probability in ((self._change_variable, 0.4), (self._wait_after_clock, 0.3)):
+        for write, probability in (
+            (self._change_variable, 0.4),
+            (self._wait_after_clock, 0.3),
+            (self._read_outside, 0.4),
+        ):
             if self._state_choices.random() < probability:
                 writers.insert(self._state_choices.randint(0, len(writers)), partial(self._number, write))
         steps = [write() for write in writers]
@@ -472,6 +476,13 @@ class _Writer:
         self._definitions.append(step.definitions)
         if uses_original:
             self._project.outdated_argument = f"STATE{self._step}"
+        return step.code
+
+    def _read_outside(self) -> str:
+        for inputs in self._project.inputs:
+            inputs[OUTSIDE_FILE] = f"rate {self._state_choices.randint(1, 3)}"
+        step = write_outside_step(self._state_choices, self._step)
+        self._definitions.append(step.definitions)
         return step.code
 
     def _wait_after_clock(self) -> str:

@@ -1,4 +1,4 @@
-"""Writes the steps of a workflow that read a clock before a wait, or whose tasks change a variable of their module.
+"""Writes the steps of a workflow that read a clock before a wait, or whose tasks use a variable or an outside file.
 
 In the forms, `TAG` is the tag of the step, `X` is the variable, and `out` is what the step has found.
 No task's result depends on what an earlier task has left in a variable, because only plain Python would share that.
@@ -78,6 +78,13 @@ _RECORDED_FORMS = (
     f"began = time.monotonic()\n{_WAIT}\nprint(f'took {{time.monotonic() - began:.1f}} s')\nout = True",
 )
 """The forms that a replay repeats with the same result."""
+_OUTSIDE_READS = (
+    "open(os.path.join(os.path.dirname(os.getcwd()), 'reference', ''.join(reversed('txt.setar')))).read()",
+    "next(Path.cwd().parent.glob('reference/*.txt')).read_text()",
+    "Path('../reference/rates.txt').read_text()",
+    "subprocess.getoutput('cat ../reference/rates.txt')",
+)
+OUTSIDE_FILE = "../reference/rates.txt"
 
 
 def write_variable_step(choices: random.Random, step: int, *, uses_original: bool) -> StateStep:
@@ -100,6 +107,15 @@ def write_clock_step(choices: random.Random, step: int, *, keeps_reading: bool) 
     form = f"mark = {choices.choice(_MARKS)}\n{_WAIT}\nout = mark <= later"
     code = _fill(form if keeps_reading else choices.choice(_RECORDED_FORMS), step, {})
     return StateStep(_CLOCK_TASK, code + _store(step))
+
+
+def write_outside_step(choices: random.Random, step: int) -> StateStep:
+    """Return a step whose task reads `OUTSIDE_FILE` without declaring it."""
+    definition = (
+        f"@task\ndef look_up{step}(tag):\n    with execution(tag):\n        return {choices.choice(_OUTSIDE_READS)}\n"
+    )
+    options = ".options(cache=True)" if choices.random() < 0.7 else ""
+    return StateStep(definition, f"out = look_up{step}{options}('t{step}')" + _store(step))
 
 
 def _fill(form: str, step: int, words: dict[str, str]) -> str:
