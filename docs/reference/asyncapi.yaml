@@ -2923,9 +2923,9 @@ components:
           default: false
           title: Is Linked
           type: boolean
-        is_uncached:
+        has_side_effects:
           default: false
-          title: Is Uncached
+          title: Has Side Effects
           type: boolean
         lacks_script_files:
           default: false

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.terminal import Terminal
 from warrener.client.sync_client import Client
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ChoiceRequiredError, ConflictError
 from warrener_services.cli.file_explanations import explain_file
 
 
@@ -80,6 +80,7 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
         read = " ".join(f"{other}.out" for need in needs[name] for other in units[need])
         fields = {"needs": needs[name]} | ({"for_each": [1, 2]} if is_map[name] else {})
         fields |= random.choice([{}, {"outputs": f"{unit}.out"}, {"outputs": f"{unit}.out", "cache": False}])
+        fields["inputs"] = [f"{unit}.txt", *read.split()]
         tasks[name] = project.job(unit, f"cat {unit}.txt {read} > {unit}.out", **fields)
     for unit, text in sources.items():
         project.write(f"{unit}.txt", f"{unit}-{text} ")
@@ -104,14 +105,18 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
 def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_edited: bool) -> None:
     tasks = {
         "each": project.job(
-            "{{ s }}", "cp in/{{ s }}.txt {{ outputs }}", for_each="in/{s}.txt", outputs="out/{{ s }}.txt"
+            "{{ s }}",
+            "cp {{ inputs }} {{ outputs }}",
+            for_each="in/{s}.txt",
+            inputs="in/{{ s }}.txt",
+            outputs="out/{{ s }}.txt",
         ),
         "fetch": {"stage": [{"from": "file:staged.txt", "to": "fetched"}]},
         "use": project.job("use", "cp fetched used", needs=["fetch"]),
         "sense": project.job(
             "sense", "cat {{ inputs }} > sensed", awaits=[{"file": "drop/*"}], inputs="{{ awaited[0].files }}"
         ),
-        "plain": project.job("plain", "cat plain.txt"),
+        "plain": project.job("plain", "cat plain.txt", inputs="plain.txt"),
         "after": project.job("after", needs=["plain"]),
         "other": project.job("other"),
     }
@@ -126,6 +131,28 @@ def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_ed
     run = project.client.rerun(run, workflow=workflow if is_edited else None).id
     assert project.finish(run) == ["after", "b", "plain", "sense", "use"]
     assert project.client.get_logs(run, "last") == "old new new new "
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        ({"choose": ["keep-work"]}, []),
+        ({"choose": ["repeat-work"]}, ["after", "other", "pay"]),
+        ({"tasks": ["pay", "last"]}, ["after", "pay"]),
+    ],
+)
+def test_file_that_an_uncached_command_only_names_needs_a_choice(project: Project, answer, expected) -> None:
+    tasks = {
+        "pay": project.job("pay", "cat token.txt"),
+        "after": project.job("after", needs=["pay"]),
+        "other": project.job("other"),
+    }
+    project.write("token.txt", "old")
+    run = project.fail(project.define(tasks))
+    project.write("token.txt", "new")
+    with pytest.raises(ChoiceRequiredError, match=r"token\.txt changed since pay finished"):
+        project.client.rerun(run)
+    assert project.finish(project.client.rerun(run, **answer).id) == expected
 
 
 @pytest.mark.slow

@@ -29,6 +29,8 @@ PASS = "pass"  # noqa: S105
 COMMAND = "command"
 """As `PASS`, for a command line or a word of one. It is split as a shell would, and a word may be a directory."""
 MENTION = "mention"
+APPEND = "append"
+"""A command adds to it with `>>`."""
 WATCH = "watch"
 """It may read the path, in a call that is not cached. See `warrener.sdk.workflow_function.named_files`."""
 

@@ -8,6 +8,7 @@ patterns by their use:
     watch     the same for any other call, which need not list them beforehand: only its rerun looks for changes
     write     no inputs; the write log records what the call does to them
     update    the same, for databases
+    append    existing files to which a command adds, so that such a change is the call's own
 
 One that ends with `/` may be a directory. What may come from a password is listed only if it exists as a file.
 """
@@ -23,6 +24,7 @@ from fnmatch import fnmatchcase
 
 from warrener.sdk.watching.audit_events import unwatched
 from warrener.sdk.watching.path_marks import (
+    APPEND,
     MENTION,
     PASS,
     READ,
@@ -55,7 +57,7 @@ def find_named_files(
     templates = [one for one in declared if "{" in one]
     possible = PASS if is_cached else WATCH
     entries = {PASS: [possible], MENTION: [possible], UPDATE: [READ if is_cached else WATCH, UPDATE]}
-    found: dict[str, set[str]] = {READ: set(), possible: set(), WRITE: set(), UPDATE: set()}
+    found: dict[str, set[str]] = {READ: set(), possible: set(), WRITE: set(), UPDATE: set(), APPEND: set()}
     with unwatched():
         for name in _place_unknown_starts([*names]):
             pattern = _to_pattern(name.text, directory)

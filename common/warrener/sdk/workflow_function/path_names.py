@@ -22,6 +22,7 @@ from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.watching.code_graph import CodeGraph
 from warrener.sdk.watching.path_marks import (
     ANY_MARK,
+    APPEND,
     CALL,
     COMMAND,
     MENTION,
@@ -236,6 +237,8 @@ def _is_record(kind: type) -> bool:
 
 def _iter_names(text: str, use: str, *, is_private: bool) -> Iterator[PathName]:
     """Yield a text, and the words in it, in case it is a command or a query."""
+    for redirection in _APPENDING.finditer(text):
+        yield PathName(redirection[0].lstrip("> \t").strip("'\"").rpartition(_ROOT)[2], APPEND, is_private=True)
     text = _APPENDING.sub("", text)
     words = set[tuple[str, str]]()
     if use == COMMAND:

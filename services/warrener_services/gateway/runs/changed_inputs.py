@@ -96,7 +96,7 @@ async def find_doubts(gateway: GatewayContext, run: RunRow, work: Sequence[TaskR
         jobs = [row for row in work if row.kind == TaskKind.JOB and parse_task_files(row.files).input_digest]
         checks = []
         for row in jobs:
-            if check := _build_check(tx, row, row.n, row.history_name if row.is_for_item else row.name):
+            if check := _build_check(tx, row, row.n, row.name):
                 fields = {"has_side_effects": True, **load_record_flags(tx, row)}
                 checks.append(check._replace(query=check.query.model_copy(update=fields)))
         return checks
@@ -104,7 +104,7 @@ async def find_doubts(gateway: GatewayContext, run: RunRow, work: Sequence[TaskR
     doubts = defaultdict[str, list[str]](list)
     with suppress(ConflictError):
         for check, answer in await _run_checks(gateway, run, await gateway.read(list_checks), run.env_id):
-            if answer.doubt and check.name not in doubts[answer.doubt]:
+            if answer.doubt:
                 doubts[answer.doubt].append(check.name)
     return doubts
 

@@ -180,8 +180,11 @@ async def _list_doubtful_changes(gateway: GatewayContext, run: RunRow, definitio
             doubts[change] = calls
     if work and not doubts:
         cached = await gateway.read(lambda tx: list_cached_before_work(tx, run.id))
-        # A linked run checks its uncached tasks itself, so a large one need not wait for all of that twice.
-        doubts = await find_doubts(gateway, run, [*work[:_MAX_EARLY_CHECKS], *cached])
+        # A linked run checks its uncached tasks itself. This leaves it the items of lists that may have changed.
+        rows = await gateway.read(lambda tx: tx.tasks.list_top_level(run.id))
+        fixed_maps = {row.n for row in rows if "size" in row.for_each}
+        tasks = [row for row in work if row.parent is None or row.parent in fixed_maps][:_MAX_EARLY_CHECKS]
+        doubts = await find_doubts(gateway, run, [*tasks, *cached])
     return [f"{doubt} since {format_list(names)} finished" for doubt, names in doubts.items()]
 
 

@@ -312,7 +312,10 @@ class FunctionJobs:
             databases = (name for name in get_named_files(spec.kwargs).get(UPDATE, ()) if name not in outputs)
             if changed := [name for name in databases if os.path.realpath(Path(job.directory, name)) in written]:  # noqa: ASYNC240
                 warnings.append(f"it will run again, because it changed {format_names(changed)}; add that to outputs")
-        if assignment.files and (unclear := [path for path, use in written.items() if use == UNCLEAR]):
+        unclear = [path for path, use in written.items() if use == UNCLEAR]
+        if unclear and not assignment.dispatch.is_cached:  # What is gone, such as a lock file, cannot be read again.
+            unclear = await run_in_thread(list, filter(os.path.lexists, unclear))
+        if assignment.files and unclear:
             name = unclear[0].removeprefix(f"{os.path.realpath(job.directory)}/")  # noqa: ASYNC240
             assignment.files = assignment.files._replace(unclear_input=name[-MAX_KEY_FILE_NAME_CHARS:])
             if assignment.dispatch.is_cached:

@@ -28,7 +28,7 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import drop_encryption, get_named_files
-from warrener.sdk.watching.path_marks import PASS, UPDATE, WATCH, WRITE
+from warrener.sdk.watching.path_marks import APPEND, PASS, UPDATE, WATCH, WRITE
 from warrener.sdk.watching.write_log import (
     APPENDED,
     CREATED,
@@ -82,7 +82,7 @@ class ProjectWrites:
                     (guesses if use == WATCH else patterns).append(path)
                 else:
                     (results if use in (WRITE, UPDATE) else paths).append(path)
-        written = _select_named(spec, directory, WRITE, UPDATE)
+        written = _select_named(spec, directory, WRITE, UPDATE, APPEND)
         passed = _select_named(spec, directory, PASS, WATCH)
 
         def is_result(path: str) -> bool:  # A command cannot be watched, so it may write any file that it names.
