@@ -14,6 +14,7 @@ from warrener.sdk.workflow_function.changing_values import Reading, ReplayGuard,
 
 HEADER = """
 import logging, time, uuid
+from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
 from warrener import now, workflow
 log = logging.getLogger()
@@ -21,6 +22,17 @@ def stamp(): return datetime.now().isoformat()
 def say(text): print(datetime.now(), text)
 def elapsed(start): return time.monotonic() - start
 def store(save, value): save(value)
+class Watermark:
+    def __init__(self): self.at = time.time()
+class Source:
+    def get_mark(self): return time.time()
+    def get_name(self): return "source"
+class Timer:
+    def __enter__(self): self.start = time.monotonic(); return self
+    def __exit__(self, *_): print(time.monotonic() - self.start)
+@dataclass
+class Batch:
+    at: datetime = field(default_factory=lambda: datetime.now())
 @workflow
 def child(save): save(time.time())
 def flow(save):
@@ -31,7 +43,9 @@ FIRST_LINE = HEADER.count("\n") + 1
 def load(directory: Path, body: str) -> tuple[Callable[..., Any], list[Reading]]:
     (directory / "flow.py").write_text(HEADER + "".join(f"    {line}\n" for line in body.splitlines()))
     spec = importlib.util.spec_from_file_location("flow", directory / "flow.py")
-    spec.loader.exec_module(module := importlib.util.module_from_spec(spec))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "flow", module := importlib.util.module_from_spec(spec))
+        spec.loader.exec_module(module)
     return module.flow, list_readings(module.flow, lambda filename: filename.startswith(str(directory)))
 
 
@@ -57,6 +71,15 @@ def load(directory: Path, body: str) -> tuple[Callable[..., Any], list[Reading]]
     ("start: float = time.time(); total = 0; total += time.time() - start; print('{:.1f}'.format(total))", False),
     ("start = time.time()\nif (took := time.time() - start) > 5: log.warning('%s', timedelta(0, took))", False),
     ("save(now())", False),
+    ("save(Watermark())", True),
+    ("save(save.source.get_mark())", True),
+    ("save(Source().get_name())", False),
+    ("save(Batch())", True),
+    ("save(Batch(now()))", False),
+    ("save([*map(lambda get: get(), [stamp])])", True),
+    ("from time import time as read; save(read())", True),
+    ("with Timer(): save(1)", False),
+    ("with Timer() as timer: save(timer.start)", True),
     ("say('begun'); save(1)", False),
     ("start = time.monotonic(); save(1); took = time.monotonic() - start; log.info('%s s', round(took))", False),
     ("start = datetime.now(); save(1); print(f'{(datetime.now() - start).total_seconds():.1f} s')", False),
@@ -104,6 +127,11 @@ def test_replay_stops_at_a_reading_that_the_lost_process_has_made(tmp_path: Path
 ])  # fmt: skip
 def test_replay_goes_on_if_it_uses_no_other_reading(tmp_path: Path, body: str) -> None:
     assert replay(tmp_path, body) is None
+
+
+@pytest.mark.parametrize("reading", ["Watermark()", "Source().get_mark()", "Batch()"])
+def test_replay_stops_at_a_reading_in_a_class(tmp_path: Path, reading: str) -> None:
+    assert replay(tmp_path, f"mark = {reading}\nsave('lost')\nsave(mark)") is not None
 
 
 def test_replay_on_another_day_stops_at_the_date(tmp_path: Path) -> None:

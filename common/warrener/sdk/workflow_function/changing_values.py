@@ -1,6 +1,6 @@
 """Finds where a workflow function reads a clock or a random source, which a replay would read again.
 
-This searches the source of the function, and of the plain functions and the workflows that it calls by name. A reading
+This searches the source of the function, and of the user's functions, workflows and methods that it names. A reading
 counts if its value goes further than a log. The function then keeps its process through a wait. If that process is
 lost, `ReplayGuard` stops a replay that gets to such a reading while it repeats what the lost process has done.
 """
@@ -17,6 +17,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import date, datetime
 from types import BuiltinFunctionType, FrameType, FunctionType, ModuleType
 from typing import Any, NamedTuple, NoReturn
@@ -33,6 +34,7 @@ _RANDOM_SOURCES = (
     secrets.token_bytes, secrets.token_hex, secrets.token_urlsafe, secrets.choice, secrets.randbelow,
 )  # fmt: skip
 """The module `random` is not among them, because each run seeds it."""
+_SOURCE_NAMES = frozenset(source.__name__ for source in (*_CLOCKS, *_RANDOM_SOURCES))
 _LOG_PATTERN = re.compile(
     r"print|sys\.std(out|err)\.write|.*\.(debug|info|warn|warning|error|exception|critical)|.*\blog(ger|ging)?\.log",
     re.IGNORECASE,
@@ -85,12 +87,44 @@ def is_random_source(called: object) -> bool:
 def iter_bodies(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> Iterator[Body]:
     """Yield the body of a function, and those of the user's own functions that it leads to, but not of tasks."""
     functions = [inspect.unwrap(function)]
+    methods = _index_methods(functions[0], is_own_file)
     for caller in functions:  # The list grows.
         body = _read_body(caller)
         yield body
-        for called in body.calls.values():
-            if inspect.isfunction(called) and is_own_file(called.__code__.co_filename) and called not in functions:
-                functions.append(called)
+        named: list[object] = [*body.calls.values()]
+        for node in body.nodes:
+            if isinstance(node, ast.Attribute):  # The class of its object is not known.
+                named += methods.get(node.attr, ())
+            elif isinstance(node, ast.Name):
+                named.append(caller.__globals__.get(node.id))
+        for kind in [one for one in named if isinstance(one, type)]:
+            named += (method for name, method in _iter_methods(kind) if name.startswith("__"))
+        for found in named:
+            if inspect.isfunction(found) and is_own_file(found.__code__.co_filename) and found not in functions:
+                functions.append(found)
+
+
+def _index_methods(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> dict[str, list[object]]:
+    """Return the methods and the properties of the classes in the user's modules, by name."""
+    modules = [module for module in [*sys.modules.values()] if type(module) is ModuleType]
+    namespaces = [vars(module) for module in modules if is_own_file(str(vars(module).get("__file__")))]
+    methods: dict[str, list[object]] = {}
+    for namespace in (function.__globals__, *namespaces):
+        for kind in [value for value in namespace.values() if issubclass(type(value), type)]:
+            for name, method in _iter_methods(kind):
+                methods.setdefault(name, []).append(method)
+    return methods
+
+
+def _iter_methods(kind: type) -> Iterator[tuple[str, object]]:
+    for base in kind.__mro__:
+        for name, member in vars(base).items():
+            if isinstance(member, (staticmethod, classmethod)):
+                yield name, member.__func__
+            elif isinstance(member, property):
+                yield name, member.fget
+            elif inspect.isfunction(member):
+                yield name, member
 
 
 def list_readings(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> list[Reading]:
@@ -99,10 +133,26 @@ def list_readings(function: Callable[..., Any], is_own_file: Callable[[str], boo
     readings = []
     for body in bodies:
         for call, called in body.calls.items():
-            if (is_clock(call, called) or is_random_source(called)) and _is_used(call, body, bodies):
+            is_source = is_clock(call, called) or is_random_source(called) or _has_changing_default(call, called)
+            if is_source and _is_used(call, body, bodies):
                 lines = range(body.offset + call.lineno, body.offset + (call.end_lineno or call.lineno) + 1)
                 readings.append(Reading(body.filename, lines, ast.unparse(call.func), called))
     return readings
+
+
+def _has_changing_default(call: ast.Call, called: object) -> bool:
+    """Return whether a call creates a dataclass or a pydantic model with a default such as `datetime.now`."""
+    if not isinstance(called, type):
+        return False
+    fields = {**getattr(called, "__dataclass_fields__", {}), **getattr(called, "__pydantic_fields__", {})}
+    given = {*[*fields][: len(call.args)], *(keyword.arg for keyword in call.keywords)}
+    for factory in (field.default_factory for name, field in fields.items() if name not in given):
+        names = (
+            factory.__code__.co_names if inspect.isfunction(factory) else ()
+        )  # The source of a lambda is hard to get.
+        if factory in _CLOCKS or is_random_source(factory) or not _SOURCE_NAMES.isdisjoint(names):
+            return True
+    return False
 
 
 def _is_used(start: ast.AST, first_body: Body, bodies: list[Body]) -> bool:
@@ -125,7 +175,8 @@ def _follow_value(node: ast.AST, body: Body, bodies: list[Body]) -> list[tuple[a
         return _follow_argument(node, parent, body, bodies)
     if isinstance(parent, (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.NamedExpr)):
         targets = parent.targets if isinstance(parent, ast.Assign) else [parent.target]
-        reads = _list_reads(targets, body)
+        is_timer = body.function.__name__ in ("__enter__", "__exit__") and isinstance(targets[0], ast.Attribute)
+        reads = _list_attribute_reads(targets[0], bodies) if is_timer else _list_reads(targets, body)
         return [*reads, (parent, body)] if reads is not None and isinstance(parent, ast.NamedExpr) else reads
     if isinstance(parent, ast.Return):
         owner: ast.AST = parent
@@ -134,7 +185,7 @@ def _follow_value(node: ast.AST, body: Body, bodies: list[Body]) -> list[tuple[a
         if owner in body.parents:
             return _list_reads([ast.Name(owner.name, ast.Store())], body)
         calls = [(call, one) for one in bodies for call, called in one.calls.items() if called is body.function]
-        return None if body is bodies[0] else [*calls]
+        return [*calls] if calls and body is not bodies[0] else None
     if isinstance(parent, ast.If):
         return [] if all(_is_log_statement(one) for one in (*parent.body, *parent.orelse)) else None
     if isinstance(parent, _CHOICES):  # The value may decide whether a task is called.
@@ -177,6 +228,12 @@ def _list_reads(targets: Iterable[ast.AST], body: Body) -> list[tuple[ast.AST, B
     return [(read, body) for read in reads if read.id in names]
 
 
+def _list_attribute_reads(target: ast.AST, bodies: list[Body]) -> list[tuple[ast.AST, Body]]:
+    """Return where an attribute is read in which a context manager keeps a reading, as a timer does."""
+    attributes = ((node, body) for body in bodies for node in body.nodes if isinstance(node, ast.Attribute))
+    return [one for one in attributes if one[0].attr == vars(target)["attr"] and isinstance(one[0].ctx, ast.Load)]
+
+
 def _is_conversion(call: ast.Call) -> bool:
     return bool(_CONVERSION_PATTERN.fullmatch(ast.unparse(call.func)))
 
@@ -201,8 +258,24 @@ def _read_body(function: Callable[..., Any]) -> Body:
         children = [] if getattr(node, "decorator_list", None) else [*ast.iter_child_nodes(node)]  # It may be a task.
         nodes += children
         parents.update(dict.fromkeys(children, node))
-    calls = {node: resolve_call(node, function.__globals__) for node in nodes if isinstance(node, ast.Call)}
+    namespace = {**function.__globals__, **_list_local_names(function, nodes)}
+    calls = {node: resolve_call(node, namespace) for node in nodes if isinstance(node, ast.Call)}
     return Body(function, function.__code__.co_filename, first - 2, nodes, calls, parents)
+
+
+def _list_local_names(function: Callable[..., Any], nodes: Iterable[ast.AST]) -> dict[str, Any]:
+    """Return the values of a function's closure, and what it imports from modules that are loaded already."""
+    names: dict[str, Any] = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):  # noqa: B905 - for Python 3.9
+        with suppress(ValueError):  # It is not assigned yet.
+            names[name] = cell.cell_contents
+    for node in nodes:
+        if isinstance(node, ast.Import):
+            names.update((alias.asname, sys.modules.get(alias.name)) for alias in node.names if alias.asname)
+        elif isinstance(node, ast.ImportFrom):
+            module = sys.modules.get(node.module or "")
+            names.update((alias.asname or alias.name, getattr(module, alias.name, None)) for alias in node.names)
+    return names
 
 
 def resolve_call(call: ast.Call, namespace: dict[str, Any]) -> object:
@@ -273,6 +346,8 @@ class ReplayGuard:
 
 def _has_happened(reading: Reading, caller: FrameType, name: str) -> bool:
     """Return whether a frame of a reading's file, which is calling a function with a name, has got to that reading."""
+    if isinstance(reading.called, type):
+        return caller.f_lineno in reading.lines and name == "__init__"
     if isinstance(getattr(reading.called, "__func__", reading.called), (BuiltinFunctionType, FunctionType)):
         return caller.f_lineno in reading.lines and name == reading.called.__name__
     # Python does not report the calls of a function that Cython has compiled, such as `Timestamp.now`.
