@@ -141,7 +141,8 @@ class RunSummary:
             if number or label in ("ran", "cached")
         )
         cancels = (entry for entry in run.audit_log if entry.action == "cancel" and run.state == RunState.CANCELLED)
-        reason = next((f" Reason: {clean_output_line(entry.reason)}" for entry in cancels if entry.reason), "")
+        reasons = (entry.reason for entry in cancels if entry.reason and entry.run == run.id)
+        reason = next((f" Reason: {clean_output_line(text)}" for text in reasons), "")
         return f"Run {run.id} {verb} {format_run_time(run)}: {counts}.{reason}"
 
     def format_failed_tasks(self) -> list[str]:

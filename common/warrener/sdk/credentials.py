@@ -20,6 +20,7 @@ SECRET_PARAM_PATTERN = re.compile(
     re.IGNORECASE,
 )
 _URL_PASSWORD_PATTERN = re.compile(r"""://[^\s:/@"']*:([^\s/"']+)@""")
+_DSN_PASSWORD_PATTERN = re.compile(r"""(?i)[\s;?&](?:password|pwd)=([^\s;&"']+)""")
 
 
 def is_credential_name(name: str) -> bool:
@@ -29,8 +30,9 @@ def is_credential_name(name: str) -> bool:
 
 
 def list_url_passwords(text: str) -> list[str]:
-    """Return the passwords of the URLs in a text."""
-    return _URL_PASSWORD_PATTERN.findall(text) if "://" in text else []
+    """Return the passwords of the URLs and the connection strings in a text."""
+    in_urls = _URL_PASSWORD_PATTERN.findall(text) if "://" in text else []
+    return in_urls + (_DSN_PASSWORD_PATTERN.findall(text) if "=" in text else [])
 
 
 def is_path(text: str) -> bool:

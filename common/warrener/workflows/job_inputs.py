@@ -89,6 +89,8 @@ if TYPE_CHECKING:
     from warrener.workflows.spec.task_kinds import JobSpec
 
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
+_HOME_PATH_PATTERN = re.compile(r"(?:~|\$HOME|\$\{HOME\})/([^.\0][^\0]*)")
+"""Matches a path in the home directory. The hidden ones are the settings and the caches of programs."""
 _MISSING_URL_PATTERN = re.compile(r"(s3://)|(https?://)(?=\S*: No such file)")
 """A web address counts only as the name of the missing file, because error messages often link to a manual."""
 _OWN_DIRECTORY_PATTERN = re.compile(r"^\$(?:PWD\b|\{PWD\}|\(pwd\))")
@@ -349,7 +351,7 @@ class SourceReader:
         found = {entry.path: entry for pattern in inputs.used for entry in self.list_used(pattern, Path("/"))}
         for name in (name.rstrip("/") for name in inputs.named if name.endswith("/")):
             found.update((entry.path, entry) for entry in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
-        for name in (*inputs.declared, *filter(self._is_readable_file, inputs.named)):
+        for name in (*inputs.declared, *filter(self._is_readable_file, map(posixpath.expanduser, inputs.named))):
             self.access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
             if not (matches := match_source_paths(Path("/"), name)):
                 hint = suggest_path(Path("/"), name)
@@ -830,10 +832,11 @@ class InputResolver:
     def _add_word(self, word: CommandWord) -> list[Entry]:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""
         name = normalize_path(word.text)
+        in_home = None if self._spec.is_in_container else _HOME_PATH_PATTERN.fullmatch(name)
         parts = name.removeprefix(f"{self._spec.directory}/").split("/")
-        if name.startswith("/") and not self._is_in_directory(name):
+        if in_home or (name.startswith("/") and not self._is_in_directory(name)):
             if not (word.is_fragment or name == "/" or "\0" in name or name.startswith(_VIRTUAL_DIRECTORIES)):
-                self._named.append(name)
+                self._named.append(f"~/{in_home[1]}" if in_home else name)  # The job's host expands it.
             return []
         if not "".join(parts).strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
             return []

@@ -142,6 +142,25 @@ def test_change_to_a_cached_call_repeats_no_later_work_unasked(project, choice, 
 
 
 @pytest.mark.slow
+def test_rerun_from_a_later_task_asks_about_a_cached_call(project):
+    project.fail(READS["open"], "cache=True", "pay()\nship()\nconfirm()")
+    (project.root / "ready").rename(project.root / "later")
+    assert "AssertionError" in project.ask()
+    (project.root / "ready").touch()
+    project.renew("new")
+    assert "token.txt changed since pay finished; to repeat" in project.ask("--from", "confirm")
+    assert project.rerun("--from", "confirm", *KEEP) == "old shipped"
+
+
+@pytest.mark.slow
+def test_call_on_a_worker_needs_a_choice_too(project):
+    project.fail(READS["outside"], "worker='payments'")
+    project.renew("new")
+    assert "outside.txt changed since pay finished" in project.ask()
+    assert project.rerun(*REPEAT) == "old new"
+
+
+@pytest.mark.slow
 def test_rerun_from_another_task_asks_too(project):
     project.fail(READS["open"])
     project.renew("new")
@@ -177,6 +196,22 @@ def test_program_may_overwrite_what_its_task_has_created(project):
     outputs = [project.terminal.check_output("run", "flow.py") for _ in range(3)]
     assert ["warning" in output for output in outputs] == [False] * 3
     assert "pay cached" in outputs[-1]
+
+
+@pytest.mark.slow
+def test_cached_call_that_restores_its_file_repeats_no_later_work(project):
+    project.fail('Path("out.txt").write_text("x") and "made"', "cache=True", "pay()\nship()\nconfirm()")
+    (project.directory / "out.txt").unlink()
+    assert project.rerun() == "made shipped made"
+
+
+@pytest.mark.slow
+def test_call_that_reads_what_its_program_has_written_is_cached(project):
+    project.fail('subprocess.call(["sort", "-o", "s.txt", "keys/token.txt"]) or open("s.txt").read(3)', "cache=True")
+    for text in ("old", "new", "new"):
+        project.renew(text)
+        assert "warning" not in project.terminal.check_output("run", "flow.py")
+    assert (project.root / "ledger").read_text() == "old new "
 
 
 def install(directory: Path, version: str) -> None:

@@ -214,6 +214,8 @@ class ProjectCampaign:
         interrupted = {fault.tag}
         if not fault.raises or get_step(fault.tag) in project.submitting_steps:
             interrupted = {tag for tag in found.started if get_parallel_group(tag) == get_parallel_group(fault.tag)}
+        if case.mode is Mode.UPGRADE:  # A cached call has promised that it can be repeated.
+            interrupted |= {tag for tag in found.started if get_step(tag) in project.cached_steps}
         tolerance = Tolerance(interrupted | {fault.tag}, is_linked=case.mode in (Mode.RERUN, Mode.UPGRADE, Mode.CTRL_C))
         outcome = compare(project, expected[0], found, tolerance)
         return Outcome(

@@ -238,3 +238,11 @@ def test_cost_does_not_explode_with_reassignments(project: Path) -> None:
 @pytest.mark.parametrize("cell", ["!cat data/*.csv | wc -l", "n = !ls data/*.csv", "%%bash\nwc data/*.csv"])
 def test_shell_command_of_a_notebook_lists_files_too(project: Path, cell: str) -> None:
     assert get_advice(project, format_notebook(cell), "a.ipynb") == '["data/*.csv"]'
+
+
+@pytest.mark.parametrize("path", ["~/a.csv", "$HOME/a.csv", '"${HOME}/a.csv"'])
+def test_file_in_the_home_directory_is_an_input(project: Path, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    monkeypatch.setenv("HOME", str(project / "data"))
+    inputs = resolve(project, "", shell=f"cat {path} ~/.netrc")
+    found = SourceReader(LocalAccess(trusts_workflows=True), None).list_absolute(inputs.absolute, "")
+    assert [entry.path for entry in found] == [str(project / "data/a.csv")]

@@ -38,6 +38,7 @@ SECRET_WORDS = "secret_words"  # noqa: S105
 _STAND_IN = "\N{BULLET}secret-{}\N{BULLET}"
 _FILE_MAGIC = b"WRA1"
 _FILE_NAME_PATTERN = re.compile(r"(?i:(?:^|_)(?:file|filename|path|dir)s?)$|[a-z](?:File|Path|Dir)$")
+_SHORT_NAME_PATTERN = re.compile(r"(?i)(?:^|_)pwd$|(?:db|database|user|admin|smtp|mail)_pass$")
 _MAX_KEYS = 20
 _MAX_MASKS = 100
 _MAX_MASK_CHARS = 8 * 1024
@@ -47,7 +48,8 @@ _MAX_SHOWN_CHARS = 200
 @lru_cache(maxsize=4_096)
 def is_secret_name(name: str) -> bool:
     """Return whether the texts under a name are secret. Those of `token_file` are inputs, which must stay visible."""
-    return SECRET_PARAM_PATTERN.search(name) is not None and _FILE_NAME_PATTERN.search(name) is None
+    is_password = SECRET_PARAM_PATTERN.search(name) or _SHORT_NAME_PATTERN.search(name)
+    return bool(is_password) and _FILE_NAME_PATTERN.search(name) is None
 
 
 def find_secrets(text: str) -> list[str]:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
 from warrener.sdk.encoding import (
+    CODE_ARGUMENT,
     TAG,
     VALUE,
     SerializationError,
@@ -281,7 +282,8 @@ class CallValues:
         nodes = _replace_tags(arguments["nodes"], fill)
         encoder = Encoder(self._store, secrets=arguments["secrets"])
         self._store.written = values
-        nodes = {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items()}
+        # Workers and schedulers must see which files the code names.
+        nodes |= {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items() if name != CODE_ARGUMENT}
         self._store.written = []
         return _escape_templates(arguments["secrets"].hide(nodes, wrap_result)), values
 

@@ -38,7 +38,8 @@ from warrener.sdk.workflow_function.path_names import FILE_NAME, PathName
 _WILDCARD = re.compile(r"[*?\[]")
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _MAX_LISTED_PATHS = 200
-"""A call with more paths of one use gets patterns that cover them instead."""
+_MAX_LISTED_CHARS = 12_000
+"""A call with more or longer paths of one use gets patterns that cover them instead."""
 
 
 def find_named_files(
@@ -133,7 +134,7 @@ def _check_on_disk(pattern: str, name: PathName, directory: str | None) -> str:
 
 def _shorten(paths: set[str]) -> list[str]:
     """Return some paths in order. If there are many, return patterns that cover them instead."""
-    while len(paths) > _MAX_LISTED_PATHS:
+    while len(paths) > _MAX_LISTED_PATHS or sum(map(len, paths)) > _MAX_LISTED_CHARS:
         wider = {_widen(path) for path in paths}
         if wider == paths:
             return ["*/"]

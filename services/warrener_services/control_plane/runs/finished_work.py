@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
+from collections.abc import Collection
 
 from warrener.model.ids import RunId
 from warrener.model.task_kinds import TaskKind
@@ -27,21 +29,32 @@ def is_uncached_work(row: TaskRow) -> bool:
     return row.kind in (TaskKind.JOB, TaskKind.CALL)
 
 
-def list_cached_before_work(tx: Transaction, run: RunId) -> list[TaskRow]:
-    """Return the succeeded cached tasks of a run on which uncached work depends. To repeat one repeats that too."""
+def list_cached_before_work(tx: Transaction, run: RunId, selected: Collection[str] = ()) -> list[TaskRow]:
+    """Return the succeeded cached tasks of a run on which uncached work depends. To repeat one repeats that too.
+
+    Work does not count if it is repeated anyway, because it is among the `selected` tasks or follows one.
+    """
     rows = tx.tasks.list_by_run(run)
-    work = {row.n if row.parent is None else row.parent for row in rows if is_uncached_work(row)}
+    work = {_get_top_number(row) for row in rows if is_uncached_work(row)}
     cached = [row for row in rows if row.state is TaskState.SUCCEEDED and row.spec.cache is not None]
     if not (work and cached):
         return []
+    forced = {row.n for row in rows if row.name in selected or row.policy.group in selected}
     if cached[0].policy.is_dynamic:  # A call may depend on any earlier one.
-        last = max(work)
+        first_forced = min(forced, default=math.inf)
+        last = max((n for n in work if n < first_forced), default=0)
         return [row for row in cached if row.n < last]
     needs = defaultdict[int, list[int]](list)
+    successors = defaultdict[int, list[int]](list)
     for need, n, _ in tx.tasks.list_top_level_needs(run):
         needs[n].append(need)
-    upstream = find_downstream(work, needs.__getitem__)
-    return [row for row in cached if (row.n if row.parent is None else row.parent) in upstream]
+        successors[need].append(n)
+    upstream = find_downstream(work - find_downstream(forced, successors.__getitem__), needs.__getitem__)
+    return [row for row in cached if _get_top_number(row) in upstream]
+
+
+def _get_top_number(row: TaskRow) -> int:
+    return row.n if row.parent is None else row.parent
 
 
 def get_record_flags(producer: RunRow | None) -> dict[str, bool]:

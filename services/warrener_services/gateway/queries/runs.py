@@ -377,6 +377,9 @@ def _describe_interruption(run: RunRow, audit_entries: Iterable[RunAuditEntry], 
     reasons = {entry.reason for entry in cancels if not entry.problem}
     if run.state == RunState.CANCELLED and run.latest_run is None and reasons == {INTERRUPTED}:
         return "This run was interrupted. To resume it, repeat its `warrener run` command, or rerun it."
+    if run.state == RunState.CANCELLED and run.latest_run is None and run.halted and not run.failed:
+        question = next((entry.reason for entry in cancels if entry.actor is None and entry.reason), "")
+        return question and f"This run was stopped, because {question}."
     return ""
 
 

@@ -135,7 +135,9 @@ async def _decide_work(
         return True
     if RerunChoice.KEEP_WORK in request.fields.choose:
         return False
-    if mode in _SELECTING_MODES:  # The linked run asks if a task that is not selected has a doubt.
+    if mode in _SELECTING_MODES:
+        if mode is RerunMode.FROM:
+            await _check_unselected_work(gateway, request)
         return None
     causes = await gateway.read(lambda tx: _list_doubtful_work(tx, request.old))
     causes += await _list_doubtful_changes(gateway, request.old, definition)
@@ -146,6 +148,15 @@ async def _decide_work(
         request.offer("Keep the finished work", RerunChoice.KEEP_WORK),
         request.offer("Repeat the finished work", RerunChoice.REPEAT_WORK),
     )
+
+
+async def _check_unselected_work(gateway: GatewayContext, request: _Request) -> None:
+    """Ask if a cached task would make uncached work run that is not selected. The linked run asks about the rest."""
+    cached = await gateway.read(lambda tx: list_cached_before_work(tx, request.old.id, request.fields.tasks))
+    for doubt, names in (await find_doubts(gateway, request.old, cached)).items():
+        advice = f"to repeat that work and what follows it, add --from {shlex.quote(names[0])}"
+        cause = f"{doubt} since {format_list(names)} finished; {advice}"
+        raise request.refuse(cause, request.offer("Keep the finished work", RerunChoice.KEEP_WORK))
 
 
 def _list_doubtful_work(tx: Transaction, run: RunRow) -> list[str]:

@@ -595,19 +595,21 @@ class InputExaminer:
             await batch.load((), [spec.code])
             selected = await run_in_thread(self._select, batch, spec, query, upstream)
             now = await self._resolve(batch, selected, lambda _: None)
-        found = await run_in_thread(self._compare_with_record, query, chain, changes, before, now)
+        found = await run_in_thread(self._compare_with_record, query, chain, changes, entries, now)
         return found if found.change else Difference(doubt=found.doubt or doubt)
 
     def _compare_with_record(
-        self, query: InputQuery, chain: ChainFiles, changes: ChangeFinder, before: Mapping[str, Entry],
-        now: ResolvedInputs,
-    ) -> Difference:  # fmt: skip
+        self, query: InputQuery, chain: ChainFiles, changes: ChangeFinder, entries: Sequence[Entry], now: ResolvedInputs
+    ) -> Difference:
         """Say how the inputs of a succeeded job differ from those with which it ran, if so. This blocks."""
         assert query.recorded is not None
         recorded = query.recorded
         spec = now.selected.spec
+        before = changes.by_name(entry for entry in entries if not entry.is_observed)
         present = changes.by_name(now.entries)
         old, new = changes.compare(before, present, now.parts)
+        for name in changes.by_name(entries).keys() - before.keys():  # An observed file may have become an input.
+            new.pop(name, None)
         if query.lacks_script_files:
             named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
             added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)

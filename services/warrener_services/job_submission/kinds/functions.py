@@ -60,8 +60,8 @@ from warrener.sdk.job_protocol import BOOTSTRAP, CALL_ENV_PREFIX, PICKLED_MODULE
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.values.secret_arguments import reveal
-from warrener.sdk.watching.path_marks import UPDATE, WATCH
-from warrener.sdk.watching.write_log import UNCLEAR
+from warrener.sdk.watching.path_marks import PASS, UPDATE, WATCH, WRITE
+from warrener.sdk.watching.write_log import CREATED, REPLACED, UNCLEAR
 from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader, Preload, SharedImport
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
@@ -304,6 +304,8 @@ class FunctionJobs:
     async def record_used_files(
         self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles, written: Mapping[str, str]
     ) -> list[str]:
+        if used.read and written:
+            used = await run_in_thread(_drop_own_results, used, spec, Path(job.directory), written)
         warnings = await self._check_used_files(assignment, spec, job, used, written)
         if assignment.dispatch.is_cached:
             opened = [name for name in used.read if "*" not in name and name not in used.written]
@@ -423,6 +425,14 @@ def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
 def _list_code(reader: SourceReader, directories: Mapping[str, Path]) -> list[Entry]:
     roots = {name: path.resolve() for name, path in directories.items() if path.exists()}
     return [reader.add_digest(e) for name, root in roots.items() for e in reader.list_entries(name, root, root=root)]
+
+
+def _drop_own_results(used: UsedFiles, spec: JobSpec, directory: Path, written: Mapping[str, str]) -> UsedFiles:
+    """Leave out of `read` the files that a library or a program of the function has written afresh."""
+    files = get_named_files(spec.kwargs)
+    named = PathPatterns(name.rstrip("/") for use in (PASS, WRITE) for name in files.get(use, ()))
+    own = {name for name in used.read if written.get(os.path.realpath(directory / name)) in (CREATED, REPLACED)}
+    return used.model_copy(update={"read": [name for name in used.read if not (name in own and name in named)]})
 
 
 def _list_observed(

@@ -53,7 +53,15 @@ from warrener_services.control_plane.cache.cache_keys import (
     match_fingerprint_form,
     render_cached_spec,
 )
-from warrener_services.control_plane.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
+from warrener_services.control_plane.cache.resolve import (
+    CHANGED_OUTPUTS_REASON,
+    Examine,
+    Execute,
+    Resolution,
+    Work,
+    explain_miss,
+    resolve,
+)
 from warrener_services.control_plane.db.rows.cleanups import list_cleanup_calls
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 from warrener_services.control_plane.db.rows.runs import RunRow
@@ -339,12 +347,15 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         reason = "its result is a pickle from another worker pool"  # A linked run keeps the owner.
     if not reason and earlier.files and not pin_like_run(tick, row, tick.runs.read(earlier.run)):
         reason = f"the files of run {earlier.run} are at another site"
+    call = row.wait_state.call
     if reason:
+        if call is not None and reason == CHANGED_OUTPUTS_REASON:  # It only restores its files.
+            tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, reason)
         return True
     if isinstance(resolution, Examine):
         request_input_digests(tick, row, body, earlier=earlier, has_side_effects=_has_side_effects(tick, row, earlier))
-    elif (call := row.wait_state.call) is not None and call.lost_file and row.kind != TaskKind.WAIT:
+    elif call is not None and call.lost_file and row.kind != TaskKind.WAIT:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
         return True

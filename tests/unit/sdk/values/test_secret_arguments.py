@@ -50,6 +50,8 @@ def encode(arguments: dict[str, Any], store: ValueStore, secrets: ArgumentSecret
     "arguments",
     [
         {"password": NAMED},
+        {"db_pass": NAMED},
+        {"dsn": f"host=db user=me password={NAMED}"},
         {"password": NAMED + "{{ x }}\0"},
         {"private_key": NAMED * 1000},
         {"api_keys": (NAMED, "other")},
