@@ -263,6 +263,7 @@ def iter_secret_variants(value: str) -> Iterator[str]:
             yield part
             yield json.dumps(part)[1:-1]
             yield repr(part)[1:-1]
+            yield repr(part.encode("utf-8", "replace"))[2:-1]
 
 
 def _collect_strings(value: Any) -> list[str]:

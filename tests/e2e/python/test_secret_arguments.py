@@ -162,3 +162,16 @@ def test_stored_secret_and_later_parameters_are_stored_nowhere(terminal: Termina
         client.rerun(first.id, params={"password": passwords[3]})
         assert client.get_run("last").result(60) == (30, 30)
     assert find_files(state, passwords) == []
+
+
+@pytest.mark.slow
+def test_workflow_function_that_raises_a_password_leaks_nothing(terminal: Terminal) -> None:
+    password = secrets.token_hex(12)
+    (terminal.directory / "named").write_text(password)
+    body = 'password = read("named")\n    connect(password)\n    raise ValueError(f"refused: {password}")'
+    (terminal.directory / "flow.py").write_text(
+        FLOW.partition("@workflow")[0] + f"@workflow\ndef raises():\n    {body}\n"
+    )
+    done = terminal.run("run", "flow.py")
+    assert "refused: ***" in done.stdout
+    assert find_files(Path(terminal.environment["WARRENER_STATE"]), [password]) == []

@@ -77,6 +77,11 @@ class ArgumentSecrets:
     def __bool__(self) -> bool:
         return bool(self._texts or self._masks)
 
+    @property
+    def masks(self) -> list[str]:
+        """The texts that must be hidden wherever they occur."""
+        return [*self._masks]
+
     def check(self, text: str, *, is_named: bool) -> bool:
         """Return whether a text is secret, and remember it if so. `is_named` says that its name suggests that."""
         parts = find_secrets(text)

@@ -144,6 +144,7 @@ class CallValues:
         secret_key: Encrypts the secrets among the arguments. A dry run stores none, and needs no key.
 
     Attributes:
+        masks: The secrets that the function has passed to its calls.
         provide_path: Is called when the function uses the path of a command's output.
     """
 
@@ -151,6 +152,7 @@ class CallValues:
         self, host: ValueHost, directory: str, fetched_dir: str, pickle_key: str, secret_key: str = ""
     ) -> None:
         self._secret_key = secret_key
+        self.masks = set[str]()
         self._host = host
         self._fetched_dir = os.path.realpath(fetched_dir)
         self.pickle_key = pickle_key
@@ -224,6 +226,7 @@ class CallValues:
                 value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result", parameter=name
             )
         self._store.written = []
+        self.masks.update(secrets.masks if secrets else ())
         found = [*code.values(), *encoder.named_classes]
         return {"nodes": nodes, "paths": paths, "values": values, "code": found, "secrets": secrets}
 

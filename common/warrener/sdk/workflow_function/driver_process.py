@@ -129,11 +129,15 @@ class DriverProcess:
         if error is None and self._imports is not None:
             self._imports.delete_unused()
         if error is not None:
-            details = self._call.sources.format_traceback(error)
+            from warrener.sdk.redaction import SecretRedactor
+
+            self._call.secrets += self._values.masks
+            redact = SecretRedactor(self._values.masks).redact_text
+            details = redact(self._call.sources.format_traceback(error))
             if not (isinstance(error, CancelledError) or end["failed_calls"]):  # A task's log has its own traceback.
                 sys.stderr.write(details)
             end |= self._values.encode_exception(partial(self._call.encode_exception, error, details))
-            end["error"] = f"{self._locate_error(error)}{self._call.describe_error(error)}"
+            end["error"] = f"{self._locate_error(error)}{redact(self._call.describe_error(error))}"
         self._finish(end)
 
     def _load(self) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
