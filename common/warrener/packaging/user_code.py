@@ -18,7 +18,7 @@ from types import CodeType, FrameType
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.sdk.workflow_function.changing_values import is_clock, is_random_source, iter_bodies
+from warrener.sdk.introspection.changing_values import is_clock, is_random_source, iter_bodies
 
 _INTERNAL_PREFIXES = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<string>")
 _LIBRARY_PREFIXES = tuple(f"{sysconfig.get_path(name)}{os.sep}" for name in ("stdlib", "purelib", "platlib"))

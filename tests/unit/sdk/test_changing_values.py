@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from warrener.sdk.workflow_function.changing_values import Reading, ReplayGuard, list_readings
+from warrener.sdk.introspection.changing_values import Reading, ReplayGuard, list_readings
 
 HEADER = """
 import logging, time, uuid

@@ -21,8 +21,8 @@ from typing import Any, NoReturn
 from warrener.sdk import variables
 from warrener.sdk.caller.random_streams import is_generator
 from warrener.sdk.caller.state import format_variables
+from warrener.sdk.introspection.changing_values import is_clock, is_random_source, list_readings, resolve_call
 from warrener.sdk.introspection.user_modules import is_user_module
-from warrener.sdk.workflow_function.changing_values import is_clock, is_random_source, list_readings, resolve_call
 
 _OPERATORS = "add sub mul truediv floordiv mod pow and or xor lshift rshift matmul divmod"
 _PROTOCOLS = (

@@ -69,7 +69,7 @@ from warrener.sdk.workflow_function.function_effects import FunctionEffects
 from warrener.sdk.workflow_function.omitted_calls import CallLog
 
 if TYPE_CHECKING:
-    from warrener.sdk.workflow_function.changing_values import Reading
+    from warrener.sdk.introspection.changing_values import Reading
 
 _MAX_WRITE_BYTES = 4096
 """macOS announces data in a named pipe only when a write has finished, so each write must fit into the pipe."""
@@ -296,7 +296,7 @@ class DriverProcess:
     @cached_property
     def _readings(self) -> list[Reading]:
         with unwatched():
-            from warrener.sdk.workflow_function.changing_values import list_readings
+            from warrener.sdk.introspection.changing_values import list_readings
 
             return list_readings(self._function, lambda filename: filename.startswith(self._request["code"]))
 
@@ -306,7 +306,7 @@ class DriverProcess:
 
         is_cancelled = any("cancelled_at" in entry for entry in entries)  # The function must still get to clean up.
         if self._driver.is_replaying and not is_cancelled and self._readings:
-            from warrener.sdk.workflow_function.changing_values import ReplayGuard
+            from warrener.sdk.introspection.changing_values import ReplayGuard
 
             started_s = next((entry["time"] for entry in entries if "time" in entry), 0)
             ReplayGuard(self._readings, lambda: self._driver.is_replaying, started_s, abort).start()
