@@ -1,0 +1,22 @@
+"""What the server does for each task stays within its budget. `scripts/bench costs --top 40` shows where it goes."""
+
+import sys
+
+import pytest
+
+from benchmarks.costs.figures import BUDGETS, list_exceeded_budgets, summarize
+from benchmarks.costs.project import Project
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="the budgets count the calls of Python 3.15")
+def test_tasks_stay_within_their_budgets(tmp_path):
+    project = Project(tmp_path)
+    try:
+        figures = {case: summarize(project.measure(case)) for case in BUDGETS}
+    finally:
+        project.stop()
+    assert [line for case, row in figures.items() for line in list_exceeded_budgets(case, row)] == []
+    # A probe that sees nothing would pass every budget.
+    assert [case for case, row in figures.items() if row["core"] < BUDGETS[case]["core"] / 2] == []
