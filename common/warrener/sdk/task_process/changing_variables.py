@@ -46,7 +46,7 @@ def block_changing_variables(
     blocked = []
     for name in names:
         module, _, path = name.partition(":")
-        if not _is_computed_anew(module, path.partition(".")[0], set()) or is_generator(variables.read(name)):
+        if not _varies_by_import(module, path.partition(".")[0], set()) or is_generator(variables.read(name)):
             continue
         shown = format_variables([name])
         message = (
@@ -70,7 +70,7 @@ def _create_unusable(shown: str, message: str, refuse: Callable[[str], NoReturn]
     return type(label, (), {f"__{use}__": stop for use in _USES})()
 
 
-def _is_computed_anew(module_name: str, name: str, seen: set[tuple[str, str]]) -> bool:
+def _varies_by_import(module_name: str, name: str, seen: set[tuple[str, str]]) -> bool:
     module = sys.modules.get(module_name)
     if module is None or not is_user_module(module) or (module_name, name) in seen:
         return False
@@ -79,7 +79,7 @@ def _is_computed_anew(module_name: str, name: str, seen: set[tuple[str, str]]) -
         if isinstance(node, ast.ImportFrom):
             origin = resolve_name("." * node.level + (node.module or ""), module.__package__)
             imported = (one.name for one in node.names if name == (one.asname or one.name) or one.name == "*")
-            if any(_is_computed_anew(origin, name if one == "*" else one, seen) for one in imported):
+            if any(_varies_by_import(origin, name if one == "*" else one, seen) for one in imported):
                 return True
         elif name in _list_assigned(node) and _has_changing_part(node, module, seen):
             return True
@@ -101,7 +101,7 @@ def _has_changing_part(statement: ast.AST, module: ModuleType, seen: set[tuple[s
             continue
         value = vars(owner).get(name)
         is_simple = type(value) in (str, bytes, int, float) or type(value).__module__.startswith(_SIMPLE_MODULES)
-        if (is_simple or not is_part) and _is_computed_anew(owner.__name__, name, seen):
+        if (is_simple or not is_part) and _varies_by_import(owner.__name__, name, seen):
             return True
     return False
 

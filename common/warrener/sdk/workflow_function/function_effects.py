@@ -145,15 +145,15 @@ class FunctionEffects(EffectWatcher):
 
     def find_undone_file(self, signature: str) -> str:
         """Return a file whose loss means that a call must not take its result from an earlier run, or nothing."""
-        self._look_for_undone()
+        self._check_earlier_files()
         return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
 
     def find_changed_input(self, signature: str) -> str:
         """Return a file that a call has read on a long-running worker, and that has changed since, or nothing."""
-        self._look_for_undone()
+        self._check_earlier_files()
         return self._describe(self._changed_inputs.get(signature, ""))
 
-    def _look_for_undone(self) -> None:
+    def _check_earlier_files(self) -> None:
         if self._must_look_for_undone:
             self._must_look_for_undone = False
             with unwatched():
