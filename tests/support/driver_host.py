@@ -28,5 +28,8 @@ class StubHost:
     def find_lost_file(self, call: object) -> str:
         return ""
 
+    def find_changed_input(self, call: object) -> str:
+        return ""
+
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         return {"function": f"{task.__module__}:{task.__name__}"}, {}

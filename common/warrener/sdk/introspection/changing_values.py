@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime
 from types import BuiltinFunctionType, FrameType, FunctionType, ModuleType
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, cast
 
 _CLOCKS = (
     datetime.now, datetime.utcnow, datetime.today, date.today,
@@ -84,36 +84,55 @@ def is_random_source(called: object) -> bool:
     return called in _RANDOM_SOURCES
 
 
-def iter_bodies(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> Iterator[Body]:
-    """Yield the body of a function, and those of the user's own functions that it leads to, but not of tasks."""
+def iter_bodies(
+    function: Callable[..., Any], is_own_file: Callable[[str], bool], *, with_guesses: bool = False
+) -> Iterator[Body]:
+    """Yield the body of a function, and those of the user's own functions that it leads to, but not of tasks.
+
+    `with_guesses` adds the functions that it only names, and the methods that have the name of an attribute in it.
+    """
     functions = [inspect.unwrap(function)]
-    methods = _index_methods(functions[0], is_own_file)
+    methods = _MethodIndex(is_own_file)
     for caller in functions:  # The list grows.
         body = _read_body(caller)
         yield body
         named: list[object] = [*body.calls.values()]
-        for node in body.nodes:
-            if isinstance(node, ast.Attribute):  # The class of its object is not known.
-                named += methods.get(node.attr, ())
-            elif isinstance(node, ast.Name):
-                named.append(caller.__globals__.get(node.id))
-        for kind in [one for one in named if isinstance(one, type)]:
-            named += (method for name, method in _iter_methods(kind) if name.startswith("__"))
+        if with_guesses:
+            methods.add_namespace(caller.__globals__)
+            named += (method for node in body.nodes if isinstance(node, ast.Attribute) for method in methods[node.attr])
+            named += (caller.__globals__.get(node.id) for node in body.nodes if isinstance(node, ast.Name))
+            for kind in [one for one in named if issubclass(type(one), type)]:
+                named += (method for name, method in _iter_methods(cast("type", kind)) if name.startswith("__"))
         for found in named:
-            if inspect.isfunction(found) and is_own_file(found.__code__.co_filename) and found not in functions:
+            if type(found) is FunctionType and is_own_file(found.__code__.co_filename) and found not in functions:
                 functions.append(found)
 
 
-def _index_methods(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> dict[str, list[object]]:
-    """Return the methods and the properties of the classes in the user's modules, by name."""
-    modules = [module for module in [*sys.modules.values()] if type(module) is ModuleType]
-    namespaces = [vars(module) for module in modules if is_own_file(str(vars(module).get("__file__")))]
-    methods: dict[str, list[object]] = {}
-    for namespace in (function.__globals__, *namespaces):
-        for kind in [value for value in namespace.values() if issubclass(type(value), type)]:
-            for name, method in _iter_methods(kind):
-                methods.setdefault(name, []).append(method)
-    return methods
+class _MethodIndex:
+    """The methods and the properties of the user's classes that some modules know, by name."""
+
+    def __init__(self, is_own_file: Callable[[str], bool]) -> None:
+        self._is_own_file = is_own_file
+        self._methods: dict[str, list[object]] = {}
+        self._seen: set[int] = set()
+
+    def __getitem__(self, name: str) -> list[object]:
+        return self._methods.get(name, [])
+
+    def add_namespace(self, namespace: dict[str, Any]) -> None:
+        """Add the classes of a module and of its variables, and those of the user's modules that it imports."""
+        if id(namespace) in self._seen:
+            return
+        self._seen.add(id(namespace))
+        values = [*namespace.values()]
+        for module in [one for one in values if type(one) is ModuleType]:
+            if self._is_own_file(str(vars(module).get("__file__"))):
+                values += vars(module).values()
+        for kind in (value if issubclass(type(value), type) else type(value) for value in values):
+            if id(kind) not in self._seen:
+                self._seen.add(id(kind))
+                for name, method in _iter_methods(kind):
+                    self._methods.setdefault(name, []).append(method)
 
 
 def _iter_methods(kind: type) -> Iterator[tuple[str, object]]:
@@ -129,7 +148,7 @@ def _iter_methods(kind: type) -> Iterator[tuple[str, object]]:
 
 def list_readings(function: Callable[..., Any], is_own_file: Callable[[str], bool]) -> list[Reading]:
     """Return the readings whose values a function does more with than to keep them in variables, and to log them."""
-    bodies = [*iter_bodies(function, is_own_file)]
+    bodies = [*iter_bodies(function, is_own_file, with_guesses=True)]
     readings = []
     for body in bodies:
         for call, called in body.calls.items():

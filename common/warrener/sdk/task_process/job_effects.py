@@ -7,10 +7,18 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, cast
 
 from warrener.sdk.job_protocol import JobRequest
-from warrener.sdk.watching.audit_events import CHANGE_EVENTS, DELETED, EMPTIED, EMPTY_TABLE_EVENT, subscribe, unwatched
+from warrener.sdk.watching.audit_events import (
+    CHANGE_EVENTS,
+    DELETED,
+    EMPTIED,
+    EMPTY_TABLE_EVENT,
+    is_in_import,
+    subscribe,
+    unwatched,
+)
 from warrener.sdk.watching.data_files import DataFiles
 from warrener.sdk.watching.packaged_files import PackagedFiles
-from warrener.sdk.watching.side_effects import EffectWatcher, is_in_import, select_open
+from warrener.sdk.watching.side_effects import EffectWatcher, select_open
 from warrener.sdk.watching.sqlite_statements import watch_databases
 from warrener.sdk.watching.write_log import (
     APPENDED,

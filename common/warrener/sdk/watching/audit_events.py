@@ -26,6 +26,7 @@ LISTED = "listed"
 FORKED = "forked"
 CONNECTED = "connected"
 
+_IMPORT_GLOBALS = vars(sys.modules["_frozen_importlib"])
 SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"})
 FORK_EVENTS = frozenset({"os.fork", "os.forkpty"})
 FILE_EVENTS = frozenset({"open", "os.rename", "sqlite3.connect"})
@@ -273,3 +274,11 @@ def _is_internal_listing(caller: FrameType) -> bool:
     package = str(caller.f_globals.get("__name__")).partition(".")[0]
     is_internal = "importlib" in package or package in ("glob", "pathlib", "pkgutil")
     return is_internal and caller.f_code.co_name not in ("iterdir", "walk")
+
+
+def is_in_import() -> bool:
+    """Return whether this thread is importing a module."""
+    frame: Any = sys._getframe()  # noqa: SLF001
+    while frame is not None and frame.f_globals is not _IMPORT_GLOBALS:  # Reading `f_code` raises an audit event.
+        frame = frame.f_back
+    return frame is not None

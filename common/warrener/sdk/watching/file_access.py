@@ -23,11 +23,11 @@ from warrener.sdk.watching.audit_events import (
     SEARCH_EVENTS,
     SPAWN_EVENTS,
     Access,
+    is_in_import,
     replace_function,
     subscribe,
 )
 from warrener.sdk.watching.data_files import DataFiles
-from warrener.sdk.watching.side_effects import is_in_import
 from warrener.sdk.watching.write_log import READ
 
 _MAX_ENTRIES = 100_000

@@ -24,7 +24,7 @@ from contextlib import suppress
 from typing import Any, NoReturn
 
 from warrener.sdk.job_protocol import JobRequest
-from warrener.sdk.watching.audit_events import DELETED, LISTED, Access, replace_function, unwatched
+from warrener.sdk.watching.audit_events import DELETED, LISTED, Access, is_in_import, replace_function, unwatched
 from warrener.sdk.watching.packaged_files import PackagedFiles
 from warrener.sdk.watching.write_log import (
     CALLS_FILE,
@@ -48,7 +48,6 @@ TESTED = "tested"
 """The use of a path whose existence the code has asked about."""
 UNKNOWN_CALL = "unknown"
 _SYSTEM_DIRS = ("/dev", "/proc", "/sys", "/etc")
-_IMPORT_GLOBALS = vars(sys.modules["_frozen_importlib"])
 _stat = os.stat
 """The function as it is before `warrener.sdk.watching.file_access` wraps it."""
 
@@ -184,14 +183,6 @@ class EffectWatcher:
 def is_user_code(filename: str, code_dir: str) -> bool:
     """Return whether code comes from a workflow's package, or is a pickled function; see `warrener.sdk.pickling`."""
     return filename.startswith(code_dir) or (filename.startswith("<") and ": " in filename)
-
-
-def is_in_import() -> bool:
-    """Return whether this thread is importing a module."""
-    frame: Any = sys._getframe()  # noqa: SLF001
-    while frame is not None and frame.f_globals is not _IMPORT_GLOBALS:  # Reading `f_code` raises an audit event.
-        frame = frame.f_back
-    return frame is not None
 
 
 def select_open(paths: set[str]) -> set[str]:
