@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from dataclasses import replace
@@ -106,6 +107,46 @@ def test_run_is_not_repeated_with_an_earlier_lock_file(lab: Terminal) -> None:
     run = json.loads(lab.check_output("run", "w.yaml", "--json"))["id"]
     run_uv(lab, "add", "scoring==2", "--no-sync")
     assert "the package scoring changed from 1 to 2 since run" in lab.run("rerun", run, "--from", "script").stderr
+
+
+PAYMENT_FLOW = """
+import os, time
+from warrener import task, workflow
+
+@task
+def pay():
+    import scoring
+    with open("ledger.log", "a") as ledger:
+        ledger.write(f"{scoring.VERSION} ")
+
+@task
+def hold():
+    import scoring
+    while not os.path.exists(b"go"):
+        print("holding", flush=True)
+        time.sleep(0.1)
+    return scoring.VERSION
+
+@workflow
+def payment():
+    pay()
+    return hold()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("choice", "ledger"), [("keep-work", "1 "), ("repeat-work", "1 2 ")])
+def test_resume_asks_after_the_lock_file_has_changed(lab: Terminal, choice: str, ledger: str) -> None:
+    run_uv(lab, "add", "scoring==1", "--no-sync")
+    (lab.directory / "flow.py").write_text(PAYMENT_FLOW)
+    with lab.start_until("holding", "run", "flow.py") as (process, _):
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=60)
+    (lab.directory / "go").touch()
+    run_uv(lab, "add", "scoring==2", "--no-sync")
+    assert "the package scoring changed from 1 to 2 since pay finished" in lab.run("run", "flow.py").stderr
+    assert "Returned: 2" in lab.check_output("run", "flow.py", "--choose", choice)
+    assert (lab.directory / "ledger.log").read_text() == ledger
 
 
 def test_member_of_a_workspace_gets_its_own_packages(lab: Terminal) -> None:
