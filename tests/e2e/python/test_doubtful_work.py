@@ -22,7 +22,7 @@ def log(text):
     os.write(descriptor, f"{{text}} ".encode())
 
 @task({options})
-def pay(name="token"):
+def pay(name="token", project="{project}"):
     log({read})
 
 @task
@@ -61,7 +61,9 @@ class Project:
             path.write_text(text)
 
     def fail(self, read: str, options: str = "", body: str = "pay()\nconfirm()") -> None:
-        (self.directory / "flow.py").write_text(FLOW.format(read=read, options=options, body=indent(body, "    ")))
+        # The tests share a server, so the project's name keeps their cached results apart.
+        flow = FLOW.format(project=self.root.name, read=read, options=options, body=indent(body, "    "))
+        (self.directory / "flow.py").write_text(flow)
         assert self.terminal.run("run", "flow.py").returncode == 1
         (self.root / "ready").touch()
 

@@ -243,7 +243,7 @@ def test_rerun_repeats_the_calls_whose_files_have_changed_and_a_long_wait_needs_
     with terminal.run_up():
         assert terminal.run("run", "flow.py:flow").returncode == 1
         (tmp_path / "source").write_text("new")
-        terminal.check_output("rerun", "last", "--watch")
+        terminal.check_output("rerun", "last", "--watch", "--from", "render[copy]")
         assert sorted((tmp_path / "ledger").read_text().split()) == ["copy", "copy", "deleted", "deleted", "kept"]
         (tmp_path / "pids").unlink()
         terminal.check_output("run", "flow.py:sleeper", "--detach")

@@ -181,5 +181,5 @@ def flow():
     project.check_output("rerun", "last", "--with", "flow.py", "--watch")
     assert (tmp_path / "ledger").read_text() == "1"
     (tmp_path / "rate").write_text("2")
-    project.check_output("rerun", "last", "--with", "flow.py", "--watch")
+    project.check_output("rerun", "last", "--with", "flow.py", "--watch", "--choose", "repeat-work")
     assert (tmp_path / "ledger").read_text() == "12"
