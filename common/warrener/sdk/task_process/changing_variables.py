@@ -1,4 +1,4 @@
-"""Stops a task that reads its own value of a variable which every import computes anew, such as a timestamp.
+"""Stops a task that reads its own value of a variable that differs between imports, such as a timestamp.
 
 Such a task imports its module elsewhere or with another environment, and keeps what that import computes. That is right
 for `DEVICE`, but no two tasks would agree on `RUN_ID = uuid4()`. Importing the module twice would not tell them apart,
@@ -36,7 +36,7 @@ _SIMPLE_MODULES = ("pathlib", "datetime", "uuid")
 def block_changing_variables(
     names: Iterable[str], unread: Collection[str], refuse: Callable[[str], NoReturn]
 ) -> list[str]:
-    """Make those of some variables unusable that every import computes anew, and return them.
+    """Disable the given variables whose values differ between imports, and return them.
 
     Args:
         names: The variables for which this process has not got its caller's value.
@@ -48,25 +48,26 @@ def block_changing_variables(
         module, _, path = name.partition(":")
         if not _varies_by_import(module, path.partition(".")[0], set()) or is_generator(variables.read(name)):
             continue
-        shown = format_variables([name])
+        display_name = format_variables([name])
         message = (
-            f"each import computes another value of {shown}, and this task does not get its caller's, because it has "
-            "its own env, secrets, software or host; pass the value as an argument, or compute it in the task"
+            f"each import computes another value of {display_name}, and this task does not get its caller's, "
+            "because it has its own env, secrets, software or host; pass the value as an argument, or compute it in "
+            "the task"
         )
         if "." not in path:
-            variables.assign(name, _create_unusable(shown, message, refuse), in_place=False)
+            variables.assign(name, _create_unusable(display_name, message, refuse), in_place=False)
             blocked.append(name)
         elif name not in unread:  # Python uses a default or the value of an enum without asking it.
             refuse(message)
     return blocked
 
 
-def _create_unusable(shown: str, message: str, refuse: Callable[[str], NoReturn]) -> object:
+def _create_unusable(display_name: str, message: str, refuse: Callable[[str], NoReturn]) -> object:
     def stop(*_args: Any, **_kwargs: Any) -> NoReturn:
         refuse(message)
 
     # A function such as `str.join` only looks at the type, and names it in a `TypeError`.
-    label = f"<{shown}, which each import computes anew; pass it as an argument>"
+    label = f"<{display_name}, which differs between imports; pass it as an argument>"
     return type(label, (), {f"__{use}__": stop for use in _USES})()
 
 
@@ -94,9 +95,11 @@ def _has_changing_part(statement: ast.AST, module: ModuleType, seen: set[tuple[s
         if isinstance(node, ast.Call) and _is_source(node, resolve_call(node, namespace)):
             return True
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
-            owner, name = module, node.id
+            owner = module
+            name = node.id
         elif isinstance(node, ast.Attribute) and is_user_module(namespace.get(ast.unparse(node.value))):
-            owner, name = namespace[ast.unparse(node.value)], node.attr
+            owner = namespace[ast.unparse(node.value)]
+            name = node.attr
         else:
             continue
         value = vars(owner).get(name)

@@ -188,9 +188,10 @@ class Comparison:
         if kind.__module__ == "decimal":
             return repr(before) == repr(after)  # NaN is not equal to itself.
         if isinstance(before, (set, frozenset)):  # Most objects are not equal to their copies.
-            gone, added = before - after, after - before
-            is_small = len(gone) == len(added) <= _MAX_SMALL_ITEMS
-            return is_small and all(any(self.is_same(one, other) for other in added) for one in gone)
+            removed = before - after
+            added = after - before
+            is_small = len(removed) == len(added) <= _MAX_SMALL_ITEMS
+            return is_small and all(any(self.is_same(one, other) for other in added) for one in removed)
         library = kind.__module__.partition(".")[0]
         if library in ("pandas", "polars", "pyarrow") and hasattr(kind, "equals"):
             labels = ("name", "names", "attrs", "index", "columns") if library == "pandas" else ()

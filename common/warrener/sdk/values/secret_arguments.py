@@ -150,10 +150,10 @@ class ArgumentSecrets:
         """Return encoded arguments as they may be stored. `wrap` gives the form that each one has in a spec."""
         if not (self and self.key):
             return {name: wrap(node) for name, node in nodes.items()}
-        shown = {name: node if name.startswith("__") and name.endswith("__") else self.mask(node)
-                 for name, node in nodes.items()}  # fmt: skip
-        real = {name: wrap(node) for name, node in nodes.items() if node != shown[name]}
-        return {**{name: wrap(node) for name, node in shown.items()}, SECRETS_ARGUMENT: self._seal(real, self._masks)}
+        masked = {name: node if name.startswith("__") and name.endswith("__") else self.mask(node)
+                  for name, node in nodes.items()}  # fmt: skip
+        real = {name: wrap(node) for name, node in nodes.items() if node != masked[name]}
+        return {**{name: wrap(node) for name, node in masked.items()}, SECRETS_ARGUMENT: self._seal(real, self._masks)}
 
     def replace_word(self, word: Any, *, is_named: bool) -> Any:
         """Return a word of a command, or a stand-in for it if it is secret."""

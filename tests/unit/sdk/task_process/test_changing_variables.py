@@ -1,4 +1,4 @@
-"""A task that keeps the values of its own import cannot use one that every import computes anew."""
+"""A task that keeps the values of its own import cannot use one that differs between imports."""
 
 from __future__ import annotations
 

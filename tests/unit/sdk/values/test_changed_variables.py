@@ -52,7 +52,7 @@ class RefusedError(BaseException):
 
 @pytest.fixture
 def import_module(tmp_path: Path) -> Iterator[Callable[[str], ModuleType]]:
-    """Return a function that imports the module anew, with some further source."""
+    """Return a function that imports the module again, with some further source."""
 
     def load(source: str = "") -> ModuleType:
         module = sys.modules["changing"] = ModuleType("changing")
