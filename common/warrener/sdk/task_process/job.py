@@ -228,7 +228,8 @@ class FunctionCall:
 
     def _take_caller_state(self) -> list[str]:
         """Give this process the state of its caller. Return the variables for which it keeps another value."""
-        if self._request["kwargs"].keys().isdisjoint({STATE_ARGUMENT, VARIABLES_ARGUMENT}):
+        has_state = not self._request["kwargs"].keys().isdisjoint({STATE_ARGUMENT, VARIABLES_ARGUMENT})
+        if not (has_state or self._request["is_dynamic"]):
             return []
         from warrener.sdk.caller.state import apply_changes, format_variables, take_import_values
         from warrener.sdk.values.changed_variables import VariableWatcher
@@ -288,6 +289,8 @@ class FunctionCall:
         own_variables = self._take_caller_state()
         args, kwargs = self.load_arguments(function, watcher)
         separate_streams(request["task"].partition("/")[2], self._list_variables(function))
+        if self._variables is not None:
+            self._variables.watch_namespaces(function)
         self._effects.start_call([os.path.join(self._directory, name) for name in self._inputs], self._argument_paths)
         try:
             result = function(*args, **kwargs)
@@ -373,7 +376,9 @@ class FunctionCall:
 
     def describe_failure(self, error: BaseException) -> tuple[JobAnswer, str]:
         """Return the answer of a call that has raised an exception, and the text for its log."""
-        message = self.describe_error(error)
+        from warrener.sdk.redaction import SecretRedactor
+
+        message = SecretRedactor(self.secrets).redact_text(self.describe_error(error))
         details = self.sources.format_traceback(error) if self.is_retryable else f"{message}\n"
         store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
         answer: JobAnswer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}

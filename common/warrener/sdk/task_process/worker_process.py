@@ -73,6 +73,8 @@ class _Call(FunctionCall, ServedCall):
             configure_logging()
         function, self._location = process.functions[key]
         self._take_state(process, function)
+        if self._request["is_dynamic"]:
+            process.variables.watch_namespaces(function)
         kwargs = {name: self._decode_argument(None, name, node) for name, node in drop_hidden_arguments(nodes).items()}
         self._watch_arguments(None, kwargs)
         self.effects.start_call([], [*map(os.path.abspath, iter_paths(kwargs))])

@@ -6,20 +6,26 @@ change has only their `hash_key`.
 
 A job hashes each variable once before the call, to compare it with its caller's, and once afterwards. The jobs that
 continue from one import share the first of these digests.
+
+A new variable has no digest, and neither has one that holds a function or a class. For those, the job compares the
+members of its modules, and of their classes and functions, by identity.
 """
 
 from __future__ import annotations
 
 import binascii
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from warrener.sdk import variables
 from warrener.sdk.caller.random_streams import is_generator
 from warrener.sdk.caller.state import ImportValues
+from warrener.sdk.conversion import get_module_name
+from warrener.sdk.introspection.members import list_members
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.values.changed_arguments import Comparison, list_nested_parts
@@ -73,6 +79,8 @@ class VariableWatcher:
         self._directory = ""
         self._watched: dict[str, _Watched] = {}
         self._changed: set[str] = set()
+        self._namespaces: dict[str, tuple[Any, dict[str, Any]]] = {}
+        """The modules, classes and functions by the prefix of their variables, each with a copy of its attributes."""
 
     def hash_imported(self, names: Iterable[str], directory: str) -> None:
         """Add to `own` those of some variables whose modules have been imported."""
@@ -110,6 +118,20 @@ class VariableWatcher:
                     parts = list_nested_parts([value])
             self._watched[name] = _Watched(value, _get_length(value), digest, load, parts)
 
+    def watch_namespaces(self, function: Any) -> None:
+        """Start watching the modules that a function can reach, and the classes and functions that they define."""
+        home = sys.modules.get(getattr(function, "__module__", None) or "")
+        if home is None or not is_user_module(home) or _get_prefix(home) in self._namespaces:
+            return
+        for module in variables.list_related_modules(home):
+            pending: list[tuple[str, Any]] = [(_get_prefix(module), module)]
+            for prefix, owner in pending:  # The list grows.
+                attributes = dict(vars(owner))
+                self._namespaces.setdefault(prefix, (owner, attributes))
+                for name, value in attributes.items():
+                    if _is_defined_as(value, f"{prefix}{name}"):
+                        pending.append((f"{prefix}{name}.", value))
+
     def list_changes(self, names: Iterable[str]) -> list[list[Any]]:
         """Return how some variables differ from what this process has taken."""
         changes: list[list[Any]] = []
@@ -121,12 +143,25 @@ class VariableWatcher:
             if ways and self._is_long_lived:  # A cache grows, and with it the time for a comparison.
                 self._changed.add(name)
             changes += ([name, *map(_encode_step, way)] for way in ways)
-        return changes
+        return changes + [[name, ASSIGNED] for name in self._iter_unwatched_assignments()]
+
+    def _iter_unwatched_assignments(self) -> Iterator[str]:
+        """Yield the variables that are new, or whose function or class has been replaced."""
+        for prefix, (owner, before) in self._namespaces.items():
+            for name, value in [*vars(owner).items()]:
+                old = before.get(name, MISSING)
+                if old is value or name.startswith("__") or prefix + name in self._watched:
+                    continue
+                is_import = issubclass(type(value), ModuleType)
+                is_member = isinstance(owner, ModuleType) or name in list_members(owner)
+                if is_member and not is_import and (old is MISSING or variables.is_code(old)):
+                    yield prefix + name
 
     def close(self) -> None:
         """Release the values and their classes, so that the end of the process can finalize them."""
         self.own.clear()
         self._watched.clear()
+        self._namespaces.clear()
 
     def _list_ways(self, watched: _Watched) -> list[tuple[Any, ...]]:
         value = watched.value
@@ -152,6 +187,17 @@ class VariableWatcher:
 def hash_key(key: str) -> str:
     """Return what stands for the name of an attribute, or for a text key, in the change of a variable."""
     return f"#{binascii.crc32(key.encode('utf-8', 'replace')):08x}"
+
+
+def _get_prefix(module: ModuleType) -> str:
+    return f"{get_module_name(module.__name__)}:"
+
+
+def _is_defined_as(value: Any, name: str) -> bool:
+    """Return whether a value is a class or a function, and a variable has the name of its definition."""
+    if not issubclass(type(value), (type, FunctionType)):
+        return False
+    return f"{get_module_name(str(value.__module__))}:{value.__qualname__}" == name
 
 
 def _may_be_cache(kind: type, name: str) -> bool:

@@ -24,11 +24,12 @@ from types import BuiltinMethodType, CodeType, FrameType, FunctionType, Generato
 from typing import Any, NamedTuple, NoReturn
 
 from warrener.sdk.caller.state import format_variables
+from warrener.sdk.conversion import get_module_name
 from warrener.sdk.introspection.members import decode_key
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.values.changed_arguments import MAX_CHANGES, list_parts
 from warrener.sdk.values.changed_variables import ASSIGNED, hash_key
-from warrener.sdk.variables import get_member, is_code, locate
+from warrener.sdk.variables import MISSING, get_member, is_code, locate
 
 _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
@@ -40,9 +41,9 @@ _BLIND_METHODS = frozenset({"append", "extend", "insert", "keys", "clear", "upda
 _KEY_FUNCTIONS = frozenset({"list", "tuple", "set", "sorted", "enumerate", "zip"})
 """The functions that see only the keys of a dictionary."""
 _ARRAY_SHAPES = frozenset({"shape", "dtype", "ndim", "size"})
+_ATTRIBUTE_FUNCTIONS = ("getattr", "hasattr")
 _VIEWS = (KeysView, ValuesView, ItemsView, Iterator, BuiltinMethodType, MethodWrapperType)
 _OPERATORS = {"+": operator.add, "-": operator.sub, "*": operator.mul}
-_MISSING = object()
 
 
 class _Step(NamedTuple):
@@ -67,6 +68,14 @@ class _Assigned(NamedTuple):
     change: str
 
 
+class _AssignedCell(NamedTuple):
+    """The same for a variable of a closure."""
+
+    cell: Any
+    name: str
+    assigned: _Assigned
+
+
 class OutdatedOriginals:
     """The outdated objects of one workflow function. `abort` fails its run with a message, for the current line."""
 
@@ -78,6 +87,8 @@ class OutdatedOriginals:
         self._events = 0
         self._assigned: dict[tuple[int, str], _Assigned] = {}
         """The assigned variables, by the identity of their class, function or module's dictionary, and their name."""
+        self._cells: dict[int, _AssignedCell] = {}
+        """The assigned variables of closures, by the identity of their cell."""
         self._variable_names: set[str] = set()
         self._has_arguments = False
         self._harmless_frames: set[int] = set()
@@ -95,11 +106,11 @@ class OutdatedOriginals:
             if name in arguments:
                 self._has_arguments = True
                 self._add_parts(arguments[name], way, f"{task} has changed its argument {name}")
-            elif name in variables:
+            elif name in variables or (":" in name and way == [ASSIGNED]):
                 change = f"{task} has changed the variable {format_variables([name])}"
-                self._variable_names.update(name.partition(":")[2].split("."))
+                self._variable_names.update(part.strip("<>") for part in name.partition(":")[2].split("."))
                 if way == [ASSIGNED]:
-                    self._add_assigned(name, variables[name], change)
+                    self._add_assigned(name, variables.get(name, MISSING), change)
                 else:
                     self._add_parts(variables[name], way, change)
         if counts != (len(self._outdated), len(self._variable_names)):
@@ -121,17 +132,29 @@ class OutdatedOriginals:
         self._events += len(values)
 
     def _add_assigned(self, name: str, value: Any, change: str) -> None:
+        """Note an assignment. `value` is what the call has got, or `MISSING` for a new variable and for code."""
+        if name.partition(":")[0] not in (*sys.modules, get_module_name("__main__")):
+            return
         try:
             owner, key = locate(name)
         except LookupError:
             return
-        if get_member(owner, key) is not value:  # The function has assigned it since the call.
+        present = get_member(owner, key)
+        if value is MISSING and is_code(present):
+            value = present
+        if present is not value:  # The function has assigned it since the call.
             return
-        if is_code(owner) or "." not in name.partition(":")[2]:
+        if isinstance(owner, FunctionType) and key.startswith("<"):
+            cell = (owner.__closure__ or ())[owner.__code__.co_freevars.index(key[1:-1])]
+            self._cells[id(cell)] = _AssignedCell(cell, key[1:-1], _Assigned(value, change))
+        elif is_code(owner) or "." not in name.partition(":")[2]:
             self._assigned[id(owner), key] = _Assigned(value, change)
         else:  # It is a part of a value that cannot be pickled as a whole.
             part = decode_key(key)
             self._add_parts(owner, [[part]] if isinstance(part, str) else [], change)
+
+    def _is_active(self) -> bool:
+        return bool(self._outdated or self._assigned or self._cells)
 
     def check(self, value: Any, use: str) -> None:
         """Fail the run if a value is outdated, or holds something that is. `use` says what is done with it."""
@@ -149,7 +172,7 @@ class OutdatedOriginals:
     @contextmanager
     def pause(self) -> Iterator[None]:
         """Check nothing in this thread during a block, and `watch` afterwards."""
-        if self._outdated or self._assigned:
+        if self._is_active():
             sys.settrace(None)
         try:
             yield
@@ -158,7 +181,7 @@ class OutdatedOriginals:
 
     def watch(self) -> None:
         """Check from now on what the user's code reads in this thread."""
-        if not (self._outdated or self._assigned):
+        if not self._is_active():
             return
         frames = []
         frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
@@ -182,10 +205,12 @@ class OutdatedOriginals:
 
     def _can_reach(self, frame: FrameType) -> bool:
         code = frame.f_code
-        if code.co_name.startswith("<") or not self._variable_names.isdisjoint(code.co_names):
+        names = (*code.co_names, *code.co_freevars)
+        if code.co_name.startswith("<") or "globals" in names or not self._variable_names.isdisjoint(names):
             return True
         values = [*frame.f_locals.values(), *map(frame.f_globals.get, code.co_names)]
         has_code = any(isinstance(value, (ModuleType, type)) and _is_users_code(value) for value in values)
+        has_code |= bool(self._assigned) and not {*_ATTRIBUTE_FUNCTIONS, "vars", "__dict__"}.isdisjoint(names)
         return has_code or bool(self._find(values))
 
     def _enter(self, frame: FrameType, _event: str, _argument: Any) -> Any:
@@ -203,6 +228,8 @@ class OutdatedOriginals:
             for position in positions.get(frame.f_lasti, ()):
                 if steps[position].action == "store global":
                     self._note_store(frame.f_globals, steps[position].operand)
+                elif steps[position].action == "store cell":
+                    self._cells.pop(self._find_cell(frame, steps[position].operand), None)
                 else:
                     self._check_load(frame, steps, position)
         return self._trace
@@ -214,7 +241,7 @@ class OutdatedOriginals:
             for key in [*self._outdated]:  # A holder comes before its parts, and releases them.
                 if not (_is_shared(self._outdated[key], 0) or _has_shared_base(self._outdated[key].value)):
                     del self._outdated[key]
-            if not (self._outdated or self._assigned):
+            if not self._is_active():
                 self._harmless.clear()
                 self._has_arguments = False
                 sys.settrace(None)
@@ -224,15 +251,56 @@ class OutdatedOriginals:
 
         def read(step: _Step) -> Any:
             if step.action != "load":
-                return step.operand if step.action == "constant" else _MISSING
-            return variables[step.operand] if step.operand in variables else frame.f_globals.get(step.operand, _MISSING)
+                return step.operand if step.action == "constant" else MISSING
+            return variables[step.operand] if step.operand in variables else frame.f_globals.get(step.operand, MISSING)
 
         name = steps[position].operand
         use = f"now reads the unchanged original through {name}"
         value = {**variables} if name == "locals" else read(steps[position])
         if self._assigned and name not in variables:
             self._check_assigned((id(frame.f_globals), name), value, use)
+        if name == "globals":
+            self._check_namespace(frame.f_globals, use)
+        if key := self._find_cell(frame, name):
+            assigned = self._cells[key].assigned
+            if assigned.value is value:
+                self._refuse(assigned.change, use)
         self._check_expression(value, steps, position, read, use)
+
+    def _find_cell(self, frame: FrameType, name: str) -> int:
+        """Return the key in `_cells` of a frame's variable, or 0."""
+        if name not in frame.f_code.co_freevars:
+            return 0
+        return next((key for key, one in self._cells.items() if one.name == name and _has_cell(frame, one)), 0)
+
+    def _check_lookup(
+        self, value: Any, before: _Step, after: Sequence[_Step], read: Callable[[_Step], Any], use: str
+    ) -> None:
+        """Check the attributes that the steps around an expression read, also by `getattr` or `vars`."""
+        step = after[1] if after[0].action == "copy" else after[0]
+        function = before.operand if before.action == "load" else ""
+        is_name = type(read(step)) is str and after[1].action in ("call", "load", "constant")
+        if step.action == "attribute" and step.operand != "__dict__":
+            self._check_attribute(value, step.operand, use)
+        elif function in _ATTRIBUTE_FUNCTIONS and is_name:
+            self._check_attribute(value, read(step), use)
+        elif step.action == "attribute" or function in (*_ATTRIBUTE_FUNCTIONS, "vars", "dir"):
+            self._check_namespace(value, use)
+
+    def _check_namespace(self, owner: Any, use: str) -> None:
+        """Fail the run if a task has assigned any member of an owner, all of which are being read."""
+        owner = vars(owner) if isinstance(owner, ModuleType) else owner
+        for key in self._assigned:
+            if key[0] == id(owner):
+                self._check_assigned(key, get_member(owner, key[1]), use)
+
+    def _check_attribute(self, value: Any, name: str, use: str) -> None:
+        """Fail the run if a task has assigned an attribute of a value, or has added it."""
+        for owner in _list_owners(value):
+            attributes = owner if type(owner) is dict else getattr(owner, "__dict__", {})
+            self._check_assigned((id(owner), name), attributes.get(name, MISSING), use)
+            if name in attributes:
+                return
 
     def _check_expression(
         self, value: Any, steps: Sequence[_Step], position: int, read: Callable[[_Step], Any], use: str
@@ -242,6 +310,8 @@ class OutdatedOriginals:
         while type(value) not in _SCALARS:
             action, key, following = _read_access(value, steps, end, read)
             original = self._outdated.get(id(value))
+            if self._assigned:
+                self._check_lookup(value, steps[position - 1], steps[end : end + 2], read, use)
             if original and steps[end] == ("attribute", "clear") and isinstance(value, (list, dict, set)):
                 del self._outdated[id(value)]
                 return
@@ -255,11 +325,9 @@ class OutdatedOriginals:
             if action == "attribute" and _is_array(value) and key not in _ARRAY_SHAPES:
                 break
             part = _get_attribute(value, key) if action == "attribute" else _get_item(value, key)
-            if action == "attribute" and self._assigned:
-                self._check_assigned((id(_find_owner(value, key)), key), part, use)
-            if action == "attribute" and part is _MISSING:
+            if action == "attribute" and part is MISSING:
                 return  # A method of the user's is traced itself.
-            if part is _MISSING:
+            if part is MISSING:
                 if not original and _is_blind(value, steps, position, end):
                     return
                 break
@@ -392,7 +460,7 @@ def _read_access(value: Any, steps: Sequence[_Step], start: int, read: Callable[
             stack.append(read(step))
         elif not _compute(step, stack):
             break
-    return "other", _MISSING, start
+    return "other", MISSING, start
 
 
 def _compute(step: _Step, stack: list[Any]) -> bool:
@@ -412,7 +480,7 @@ def _compute(step: _Step, stack: list[Any]) -> bool:
     elif step.action in ("format", "join"):
         result = "".join(map(str, operands))
     else:
-        result = _MISSING
+        result = MISSING
         with suppress(TypeError):
             result = (slice if step.action == "slice" else _OPERATORS[step.operand])(*operands)
     stack[-count:] = [result]
@@ -437,20 +505,32 @@ def _is_blind(value: Any, steps: Sequence[_Step], start: int, end: int) -> bool:
 
 def _get_attribute(value: Any, name: str) -> Any:
     """Return an attribute that an object or its class stores, without running any of the user's code."""
-    part = getattr(value, "__dict__", {}).get(name, _MISSING)
-    if part is _MISSING:
-        part = (list_parts(value) or {}).get(name, _MISSING)
-    if part is _MISSING and (owner := _find_owner(value, name)) is not None and isinstance(owner, type):
-        part = _MISSING if is_code(vars(owner)[name]) else vars(owner)[name]
+    part = getattr(value, "__dict__", {}).get(name, MISSING)
+    if part is MISSING:
+        part = (list_parts(value) or {}).get(name, MISSING)
+    if part is MISSING:
+        classes = (owner for owner in _list_owners(value) if isinstance(owner, type))
+        inherited = next((vars(owner)[name] for owner in classes if name in vars(owner)), MISSING)
+        part = MISSING if is_code(inherited) else inherited
     return part
 
 
-def _find_owner(value: Any, name: str) -> Any:
-    """Return the module's dictionary, the object or the class that stores an attribute of a value, or None."""
+def _list_owners(value: Any) -> Sequence[Any]:
+    """Return the module's dictionary, or the object and the classes, in which Python looks for a value's attributes."""
     if isinstance(value, ModuleType):
-        return vars(value)
-    owners = value.__mro__ if isinstance(value, type) else (value, *type(value).__mro__)
-    return next((owner for owner in owners if name in getattr(owner, "__dict__", ())), None)
+        return [vars(value)]
+    return value.__mro__ if isinstance(value, type) else (value, *type(value).__mro__)
+
+
+def _has_cell(frame: FrameType, assigned: _AssignedCell) -> bool:
+    """Return whether a frame's variable is in a cell. A frame shows only the content, so this changes it briefly."""
+    content = assigned.cell.cell_contents
+    assigned.cell.cell_contents = assigned
+    try:
+        return frame.f_locals.get(assigned.name) is assigned
+    finally:
+        assigned.cell.cell_contents = content
+        frame.f_locals  # noqa: B018 - before Python 3.13, the trace writes the latest snapshot back to the frame
 
 
 def _get_item(collection: Any, key: Any) -> Any:
@@ -463,7 +543,7 @@ def _get_item(collection: Any, key: Any) -> Any:
                 return collection[key]
             if _is_array(collection):  # An element would be a copy.
                 return collection[(*key, ...) if type(key) is tuple else (key, ...)]
-    return _MISSING
+    return MISSING
 
 
 @lru_cache(maxsize=1_024)
@@ -488,7 +568,7 @@ def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
             new = [_Step("slice", 2), _Step("item")]
         else:
             new = [] if name in _IGNORED else [_make_step(name, instruction.argval, instruction.argrepr)]
-        loads = [len(steps) + n for n, step in enumerate(new) if step.action in ("load", "store global")]
+        loads = [len(steps) + n for n, step in enumerate(new) if step.action in ("load", "store global", "store cell")]
         positions.update(dict.fromkeys((offset, instruction.offset), loads))
         steps += new
         offset = offset if name == "EXTENDED_ARG" else None
@@ -514,6 +594,6 @@ def _make_step(name: str, operand: Any, text: str) -> _Step:
         "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store", "CALL": "call",
         "CALL_FUNCTION": "call", "CALL_METHOD": "call", "CONTAINS_OP": "contains", "BUILD_SLICE": "slice",
         "BUILD_STRING": "join", "BUILD_TUPLE": "tuple", "STORE_GLOBAL": "store global", "COPY": "copy",
-        "DUP_TOP": "copy",
+        "DUP_TOP": "copy", "STORE_DEREF": "store cell",
     }  # fmt: skip
     return _Step(actions.get(name, "other"), operand)

@@ -41,8 +41,22 @@ MODEL = Model()
 
 def get_total():
     return TOTAL
+
+def make_counter():
+    count = 0
+    def step():
+        nonlocal count
+        count += 1
+        return count
+    def reset():
+        nonlocal count
+        count = 0
+    return step, reset, lambda: count
+
+step, reset, peek = make_counter()
+other_step, _, _ = make_counter()
 """
-PATHS = "ROWS TOTAL CONFIG LARGE SHARED.count GENERATORS Model.limit Model.instances MODEL"
+PATHS = "ROWS TOTAL CONFIG LARGE SHARED.count GENERATORS Model.limit Model.instances MODEL step.<count>"
 NAMES = [f"changing:{path}" for path in PATHS.split()]
 
 
@@ -68,6 +82,7 @@ def start_watching(watcher: VariableWatcher) -> None:
     digests = {name: variables.compute_digest(variables.read(name), "").text for name in NAMES}
     take_import_values(digests, None, "", watcher.own)
     watcher.watch(digests, {}, None, "")
+    watcher.watch_namespaces(variables.read("changing:get_total"))
 
 
 def run_function(import_module: Callable[..., ModuleType], change: str, body: str) -> str:
@@ -116,6 +131,21 @@ def run_function(import_module: Callable[..., ModuleType], change: str, body: st
     ("Model.limit = 2", "call()\nMODEL.limit", "Model.limit"),
     ("Model.instances.append(1)", "call()\nMODEL.count()", "Model.instances"),
     ("MODEL.name = 'a'", "call()\nMODEL.name", "MODEL"),
+    ("Model.limit = 2", "call()\ngetattr(Model, 'limit')", "Model.limit"),
+    ("Model.rate = 5", "call()\ngetattr(Model, 'rate', 1)", "Model.rate"),
+    ("Model.rate = 5", "call()\nhasattr(MODEL, 'rate')", "Model.rate"),
+    ("Model.rate = 5", "call()\nname = 'rate'\ngetattr(own.Model, name, 1)", "Model.rate"),
+    ("Model.rate = 5", "call()\ngetattr(Model, 'RATE'.lower(), 1)", "Model.rate"),
+    ("Model.rate = 5", "call()\nvars(Model).get('rate')", "Model.rate"),
+    ("Model.rate = 5", "call()\n'rate' in Model.__dict__", "Model.rate"),
+    ("Model.rate = 5", "call()\ntry: MODEL.rate\nexcept AttributeError: pass", "Model.rate"),
+    ("Model.count = lambda self: 7", "call()\nMODEL.count()", "Model.count"),
+    ("get_total = lambda: 7", "call()\nget_total()", "get_total"),
+    ("get_total.calls = 1", "call()\ngetattr(get_total, 'calls', 0)", "get_total.calls"),
+    ("RATE = 5", "call()\nglobals().get('RATE')", "RATE"),
+    ("RATE = 5", "call()\ngetattr(own, 'RATE', 1)", "RATE"),
+    ("step()", "call()\nstep()", "step.<count>"),
+    ("step()", "call()\npeek()", "step.<count>"),
 ])  # fmt: skip
 def test_function_that_uses_the_original_fails(import_module: Any, change: str, body: str, name: str) -> None:
     assert run_function(import_module, change, body).startswith(f"step has changed the variable {name}")
@@ -137,6 +167,11 @@ def test_function_that_uses_the_original_fails(import_module: Any, change: str, 
     ("LARGE['k7'].clear()", "call()\nreturn LARGE['k8']"),
     ("SHARED['count'] = 1", "call()\nSHARED['lock'].locked()"),
     ("Model.limit = 2", "call()\nreturn Model().count()"),
+    ("Model.rate = 5", "call()\nreturn getattr(Model, 'limit'), MODEL.count()"),
+    ("Model.rate = 5", "call()\nModel.rate = 1\nreturn Model.rate"),
+    ("import json", "call()\nreturn len(globals())"),
+    ("step()", "call()\nreturn other_step(), other_step()"),
+    ("step()", "call()\nreset()\nreturn step()"),
     ("Model.limit = 2", "call()\nModel.limit = 1\nreturn MODEL.limit"),
     ("MODEL.size; GENERATORS[0].random()", "call()\nreturn MODEL, GENERATORS[0].random()"),
 ])  # fmt: skip
