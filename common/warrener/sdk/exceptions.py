@@ -20,7 +20,8 @@ from typing import Any
 
 from warrener.sdk import pickling
 from warrener.sdk.conversion import find_object, get_module_name
-from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, TAG, VALUE, iter_secret_variants
+from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, TAG, VALUE
+from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.values.serialization import INLINE_ITEM_BYTES, Encoder
 
 CLASSES_BY_CAUSE: dict[str, type[BaseException]] = {
@@ -77,8 +78,9 @@ class _RecordWriter:
     def __init__(self, encoder: Encoder, limit: int, secrets: Iterable[str]) -> None:
         self._encoder = encoder
         self._limit = limit
-        variants = {variant for secret in secrets if secret for variant in iter_secret_variants(secret)}
-        self._secrets = sorted(variants, key=len, reverse=True)
+        redactor = SecretRedactor(secrets)
+        self.mask_text = redactor.redact_text
+        self._secrets = redactor.values
         self._errors: list[BaseException] = []
         self._indexes: dict[int, int] = {}
 
@@ -88,11 +90,6 @@ class _RecordWriter:
         while len(records) < len(self._errors):
             records.append(self._describe(self._errors[len(records)]))
         return records
-
-    def mask_text(self, text: str) -> str:
-        for secret in self._secrets:
-            text = text.replace(secret, SECRET_MASK)
-        return text
 
     def _add(self, error: BaseException) -> int:
         if id(error) not in self._indexes:

@@ -94,3 +94,23 @@ def test_secret_is_found_in_a_binary_result(before, after):
     redactor, encode = SecretRedactor(["the-canäry"]), Encoder(ConstantStore()).encode
     assert redactor.is_in_result(encode([before + "the-canäry".encode() + after]))
     assert not redactor.is_in_result(encode([before + after]))
+
+
+LONG_SECRET = "".join(f"{n:x}Zq" for n in range(100))
+
+
+@pytest.mark.parametrize(("text", "expected"), [
+    (f"invalid literal for int() with base 10: '{LONG_SECRET[:199]}", "invalid literal for int() with base 10: '***"),
+    (f"input_value='{LONG_SECRET[:24]}...{LONG_SECRET[-23:]}'", "input_value='***...***'"),
+    (f"'{LONG_SECRET[:12]}...{LONG_SECRET[-13:]}'", "'***...***'"),
+    (f"{LONG_SECRET[:11]} is too short", f"{LONG_SECRET[:11]} is too short"),
+])  # fmt: skip
+def test_quoted_start_or_end_of_a_secret_is_hidden(text, expected):
+    redactor = SecretRedactor([], [LONG_SECRET])
+    stream = StreamRedactor(redactor)
+    assert redactor.redact_message(text) == expected
+    assert stream.feed(text.encode()[:30]) + stream.feed(text.encode()[30:], final=True) == expected
+
+
+def test_result_may_begin_like_a_secret():
+    assert not SecretRedactor(["postgresql://me:pw@db/lab"]).is_in_result("postgresql://me@db")
