@@ -75,7 +75,7 @@ def prepare_call(
     options = {name: value for name, value in (task or {}).items() if value is not None}
     fields = json.dumps(options, default=timedelta.total_seconds) if options else "{}"
     remote = _find_shared_function(function, once, fields) or RemoteFunction.create(function, values, once, fields)
-    return remote.prepare(given, key, is_public=getattr(function, "has_public_arguments", False))
+    return remote.prepare(given, key, is_inline=getattr(function, "has_inline_arguments", False))
 
 
 def prepare_map(
@@ -197,21 +197,24 @@ class RemoteFunction:
                 return cls(name, task, json.dumps(definition), is_by_name)
         return None
 
-    def prepare(self, args: Arguments, key: str | None = None, *, is_public: bool = False) -> PreparedCall:
-        """Encode a call, or raise `SerializationError` or `InvalidWorkflowError`. A public one has no secrets."""
+    def prepare(self, args: Arguments, key: str | None = None, *, is_inline: bool = False) -> PreparedCall:
+        """Encode a call, or raise `SerializationError` or `InvalidWorkflowError`.
+
+        With `is_inline`, a secret does not move the call's other arguments out of its message.
+        """
         found = ArgumentSecrets("")
-        call = self._encode(args, key, found)
-        if is_public or not found:
+        call = self._encode(args, key, found, _MAX_INLINE_BYTES)
+        if not found:
             return call
         from warrener.client.caller_key import get_caller_key
 
         # A repetition of an idempotency key must give the same call, also on another host.
         state_key = get_caller_key(Path.cwd()) if key is None else found.derive_key(key)
-        return self._encode(args, key, ArgumentSecrets(state_key))._replace(state_key=state_key)
-
-    def _encode(self, args: Arguments, key: str | None, secrets: ArgumentSecrets) -> PreparedCall:
         # Secret arguments are sent twice: with asterisks, and encrypted.
-        max_bytes = _MAX_INLINE_BYTES // 3 if secrets.key else _MAX_INLINE_BYTES
+        max_bytes = _MAX_INLINE_BYTES if is_inline else _MAX_INLINE_BYTES // 3
+        return self._encode(args, key, ArgumentSecrets(state_key), max_bytes)._replace(state_key=state_key)
+
+    def _encode(self, args: Arguments, key: str | None, secrets: ArgumentSecrets, max_bytes: int) -> PreparedCall:
         if self.is_by_name:
             run = _serialize_run(args, key)
             args = json.loads(run)["params"]["args"]

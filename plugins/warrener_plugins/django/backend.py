@@ -19,8 +19,9 @@ from warrener.formats.names import NAME_RULE
 from warrener.model.ids import is_valid_name
 from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
+from warrener_plugins.django.arguments import decode_arguments, encode_arguments
 from warrener_plugins.django.attempts import convert_time, copy_attempts
-from warrener_plugins.django.messages import TaskMessage, encode_arguments, set_return_value, update_result
+from warrener_plugins.django.messages import TaskMessage, set_return_value, update_result
 from warrener_plugins.django.runner import DjangoTaskError, create_queue_function, describe_error, run_django_task
 
 _WAITING_STATES = (TaskState.WAITING, TaskState.READY, TaskState.DISPATCHED)
@@ -62,13 +63,14 @@ class WarrenerBackend(BaseTaskBackend):
         """
         self.validate_task(task)
         message = TaskMessage.create(task)
-        arguments = encode_arguments(args, kwargs)
+        arguments, hidden = encode_arguments(task, args, kwargs)
         call = get_shared_client().submit_call(
             create_queue_function(task.queue_name),
             (message.model_dump_json(), arguments),
+            {"hidden": hidden} if hidden else {},
             task={"priority": convert_priority(task.priority), "delay": _compute_delay_s(task.run_after)},
         )
-        result = message.build_result(call.id, arguments)
+        result = message.build_result(call.id, *decode_arguments(arguments, hidden))
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -108,7 +110,7 @@ def _load_result(call_id: str) -> TaskResult:
     run = client.get_status(call.id)
     match run.params["args"]:
         case {"message": str(message), "arguments": str(arguments)} if run.workflow.endswith(run_django_task.__name__):
-            result = TaskMessage.model_validate_json(message).build_result(call.id, arguments)
+            result = TaskMessage.model_validate_json(message).build_result(call.id, *decode_arguments(arguments))
         case _:
             raise NotFoundError(f"{call.id} is a call of {run.workflow}")
     if run.tasks:  # A run has no task until a scheduler has planned it.

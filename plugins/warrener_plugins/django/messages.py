@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping, Sequence
 from datetime import datetime
 from importlib import import_module
 from typing import Any, Self
@@ -13,11 +11,7 @@ from django.conf import settings
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.exceptions import InvalidTask
 from django.utils import timezone
-from django.utils.json import normalize_json
 from pydantic import BaseModel, ConfigDict
-
-MAX_ARGUMENT_BYTES = 400_000
-"""Every result has its arguments, which are read from the parameters of its run. Larger ones would not stay there."""
 
 
 class TaskMessage(BaseModel):
@@ -52,9 +46,8 @@ class TaskMessage(BaseModel):
             backend=self.backend, queue_name=self.queue_name, priority=self.priority, run_after=self.run_after
         )
 
-    def build_result(self, call_id: str, arguments: str) -> TaskResult:
-        """Return the result of the Task before it has started. `arguments` is a text from `encode_arguments`."""
-        args, kwargs = json.loads(arguments)
+    def build_result(self, call_id: str, args: list[Any], kwargs: dict[str, Any]) -> TaskResult:
+        """Return the result of the Task before it has started."""
         return TaskResult(
             task=self.load_task(),
             id=call_id,
@@ -69,17 +62,6 @@ class TaskMessage(BaseModel):
             errors=[],
             worker_ids=[],
         )
-
-
-def encode_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-    """Return the arguments of a Task as JSON text. Raise `TypeError` for other types, and `ValueError` if too large."""
-    text = json.dumps(normalize_json([args, kwargs]))
-    if (size_bytes := len(json.dumps(text))) > MAX_ARGUMENT_BYTES:
-        raise ValueError(
-            f"the arguments take {size_bytes:,} bytes in a message (maximum: {MAX_ARGUMENT_BYTES:,}), so the Task was "
-            "not enqueued; store the data in a row or a file, and pass its key"
-        )
-    return text
 
 
 def update_result(result: TaskResult, **fields: Any) -> None:

@@ -20,6 +20,9 @@ from django.utils.json import normalize_json
 import warrener
 from warrener.client.sync_client import get_shared_client
 from warrener.sdk.decorators import TaskFunction
+from warrener.sdk.redaction import SecretRedactor
+from warrener.sdk.values.secret_arguments import ArgumentSecrets
+from warrener_plugins.django.arguments import HiddenArguments, decode_arguments
 from warrener_plugins.django.attempts import copy_attempts
 from warrener_plugins.django.messages import TaskMessage, set_return_value, update_result
 
@@ -49,11 +52,11 @@ def create_queue_function(queue: str) -> TaskFunction[..., Any]:
     With `once`, the worker claims each attempt before it starts, so that a result's status and times are exact.
     """
     function: TaskFunction[..., Any] = warrener.task(worker=queue, once=True)(run_django_task)
-    vars(function)["has_public_arguments"] = True  # Django promises that any process can read them from a result.
+    vars(function)["has_inline_arguments"] = True  # Any process reads them from the parameters of the run.
     return function
 
 
-def run_django_task(message: str, arguments: str) -> Any:
+def run_django_task(message: str, arguments: str, hidden: HiddenArguments = ()) -> Any:
     """Run the Task of a `TaskMessage`, and return its value. Raise `DjangoTaskError` if it fails.
 
     An async Task also runs from this thread. Django then executes its queries here, where its connections are closed.
@@ -61,16 +64,19 @@ def run_django_task(message: str, arguments: str) -> Any:
     reset_queries()
     close_old_connections()
     try:
-        result = TaskMessage.model_validate_json(message).build_result(warrener.current_run().id, arguments)
-        return _run(result)
+        args, kwargs = decode_arguments(arguments, hidden)
+        return _run(TaskMessage.model_validate_json(message).build_result(warrener.current_run().id, args, kwargs))
     except BaseException as error:  # noqa: BLE001 - even `sys.exit` only fails its own Task
         traceback.print_exception(error, file=sys.stderr)
         entry = describe_error(error)
         summary = "".join(traceback.format_exception_only(error)).strip()[:1_000]
     finally:
         close_old_connections()
+    secrets = ArgumentSecrets("")
+    secrets.check_named(None, hidden)
+    redact = SecretRedactor(secrets.masks).redact_message
     # Outside the handler, the original exception is not its context, and so is not pickled with all its attributes.
-    raise DjangoTaskError(summary, entry.exception_class_path, entry.traceback)
+    raise DjangoTaskError(redact(summary), entry.exception_class_path, redact(entry.traceback))
 
 
 def describe_error(error: BaseException) -> TaskError:

@@ -210,6 +210,7 @@ class GatewayContext:
     """The files that the workers may use, if they run in this process."""
     _targets_cache: TtlCache[ActiveTargetsConfig] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
     _pools: PoolDirectory = field(default_factory=PoolDirectory)
+    _public_key: str | None = None
     _known_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     _scheduling: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
@@ -295,6 +296,7 @@ class GatewayContext:
             known = self._known_targets
             try:
                 self._pools = await self.read(lambda tx: tx.pools.load())
+                self._public_key = await self.read(lambda tx: tx.secrets.get_public_key())
                 self._scheduling = await self.read(lambda tx: load_active_policy(tx, self._scheduling))
                 self._known_targets = await self.read(lambda tx: load_active_targets(tx, known))
             except (UnavailableError, ValueError) as error:
@@ -306,12 +308,13 @@ class GatewayContext:
             return self._known_targets
 
         targets = (await self._targets_cache(load)).config
+        files = TargetsAndSchedulingPolicy(
+            targets, self._scheduling.policy, pools=self._pools, public_key=self._public_key
+        )
         server = self.local_server
         if server is None:
-            return TargetsAndSchedulingPolicy(targets, self._scheduling.policy, pools=self._pools)
-        return TargetsAndSchedulingPolicy(
-            targets, self._scheduling.policy, server.default_target, server.targets, self._pools
-        )
+            return files
+        return files._replace(default_target=server.default_target, own_targets=server.targets)
 
     async def get_active_policy(self) -> ActiveSchedulingPolicy:
         """Return the scheduling policy with the limits of projects, cached like `get_admin_files`."""

@@ -91,6 +91,22 @@ def test_another_process_gets_the_result_by_its_id(site: Terminal) -> None:
     ]  # fmt: skip
 
 
+def test_password_is_stored_encrypted_and_only_the_site_reads_it(site: Terminal) -> None:
+    password = "canary-0c1f7e52b9"
+    (result_id,) = run_script(site, f"show(wait(tasks.log_in.enqueue('me', {password!r})).id)")
+    args, foreign_args, traceback, log = run_script(site, f"""
+        result = backend.get_result({result_id!r})
+        django.conf.settings.SECRET_KEY = "another"
+        show(result.args, backend.get_result(result.id).args, result.errors[0].traceback,
+             Client().get_call(result.id).logs())
+    """)  # fmt: skip
+    assert (args, foreign_args) == (["me", password], ["me", "***"])
+    assert "*** has 17 characters" in traceback
+    assert "logging in with ***" in log
+    files = (path for path in Path(site.environment["WARRENER_STATE"]).rglob("*") if path.is_file())
+    assert [path for path in files if password.encode() in path.read_bytes()] == []
+
+
 def test_large_arguments_are_kept_up_to_their_limit(site: Terminal) -> None:
     assert run_script(site, """
         result = backend.get_result(wait(tasks.shorten.enqueue("x" * 399_986)).id)
@@ -98,6 +114,10 @@ def test_large_arguments_are_kept_up_to_their_limit(site: Terminal) -> None:
             tasks.shorten.enqueue("x" * 399_987)
         show(len(result.args[0]), len(result.return_value))
     """) == [399_986, 50_000]  # fmt: skip
+    assert run_script(site, """
+        result = backend.get_result(wait(tasks.log_in.enqueue("x" * 399_000, "a password")).id)
+        show(len(result.args[0]), result.args[1])
+    """) == [399_000, "a password"]  # fmt: skip
 
 
 def test_failure_has_its_class_and_traceback(site: Terminal) -> None:

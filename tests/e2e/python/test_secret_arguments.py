@@ -135,6 +135,36 @@ def test_passwords_are_nowhere_after_a_failure_and_a_rerun(terminal: Terminal, t
     assert re.findall("|".join(given.values()), answers) == []
 
 
+QUOTING = """
+from warrener import task, workflow
+
+@task
+def parse(password):
+    return int(password)
+
+@workflow
+def quoting(password: str):
+    assert len(password) == 320
+    return parse(password)
+"""
+
+
+def test_password_from_the_rest_api_is_nowhere_although_an_error_quotes_it(terminal: Terminal, tmp_path: Path) -> None:
+    password = "z" + secrets.token_hex(160)[1:]
+    (tmp_path / "quoting.py").write_text(QUOTING)
+    terminal.check_output("deploy", "quoting.py")
+    state = Path(terminal.environment["WARRENER_STATE"])
+    transport = httpx.HTTPTransport(uds=str(state / "gateway.sock"))
+    with httpx.Client(transport=transport, base_url="http://localhost/api/v1") as client:
+        request = {"params": {"password": password}, "key": "first"}
+        first, second = (client.post("/workflows/quoting/runs", json=request).raise_for_status().json() for _ in "12")
+    assert (second["id"], second["new"], second.get("note") or "") == (first["id"], False, "")
+    ended = terminal.run("status", first["id"], "--watch")
+    assert "invalid literal for int() with base 10: '***" in ended.stdout + ended.stderr
+    assert find_files(state, [password[:30]]) == []
+    assert password[:30] not in read_answers(terminal, first["id"])
+
+
 MEASURE = """
 import os
 from warrener import task, workflow

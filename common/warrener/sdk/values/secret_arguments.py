@@ -64,10 +64,13 @@ class ArgumentSecrets:
 
     Args:
         key: Encrypts them. Without one, they are only hidden from display.
+        is_from_here: Whether the arguments come from this process. Otherwise neither its credentials nor its files
+            count, because the caller could probe them.
     """
 
-    def __init__(self, key: str) -> None:
+    def __init__(self, key: str, *, is_from_here: bool = True) -> None:
         self.key = key
+        self._is_from_here = is_from_here
         self._texts: dict[str, None] = {}
         """The texts that are hidden as a whole."""
         self._masks: dict[str, None] = {}
@@ -84,15 +87,17 @@ class ArgumentSecrets:
 
     def check(self, text: str, *, is_named: bool) -> bool:
         """Return whether a text is secret, and remember it if so. `is_named` says that its name suggests that."""
-        parts = find_secrets(text)
-        if is_named and text and (parts or text in self._texts or not is_path(text)):
+        parts = find_secrets(text) if self._is_from_here else list_url_passwords(text)
+        if is_named and text and (parts or text in self._texts or not (self._is_from_here and is_path(text))):
             self._texts[text] = None
             parts.append(text)
         for part in parts:
             if MIN_SECRET_PART_CHARS <= len(part) <= _MAX_MASK_CHARS and len(self._masks) < _MAX_MASKS:
                 self._masks[part] = None
-            else:
-                self._texts[text] = None
+                continue
+            self._texts[text] = None
+            if len(part) > _MAX_MASK_CHARS and len(self._masks) < _MAX_MASKS:  # Messages quote its ends.
+                self._masks.update(dict.fromkeys([part[: _MAX_MASK_CHARS // 2], part[-_MAX_MASK_CHARS // 2 :]]))
         return bool(parts) or text in self._texts
 
     def check_data(self, data: bytes, *, is_named: bool) -> bool:
@@ -244,7 +249,7 @@ def reveal(body: Mapping[str, Any], keys: Iterable[str] | None = None) -> Reveal
 
 def _open(sealed: str, keys: Iterable[str] | None) -> tuple[dict[str, Any], list[str]]:
     content = json.loads(decrypt(binascii.a2b_base64(sealed), keys).decode("utf-8", "surrogatepass"))
-    return content["values"], [str(mask) for mask in content["masks"][:_MAX_MASKS]]
+    return content["values"], [str(mask) for mask in content["masks"][: _MAX_MASKS + 1]]
 
 
 def _decrypt_texts(node: Any, keys: Iterable[str] | None, masks: list[str]) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import pickle
 import sys
 from collections.abc import Collection, Mapping, Sequence
@@ -18,16 +19,21 @@ from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_cpu_limit_
 from warrener.core.errors import ForbiddenError, InvalidWorkflowError
 from warrener.formats.json_utils import dump_json
 from warrener.formats.validation_messages import MAX_PROBLEMS, format_problems
+from warrener.messages.encryption import seal_key
+from warrener.messages.state_keys import STATE_KEYS
 from warrener.messages.submissions import RunSubmission
 from warrener.model.ids import new_token
 from warrener.model.resources import ONE_SLOT
 from warrener.model.task_queues import LOCAL_TARGET
 from warrener.model.task_states import TaskRole
 from warrener.scheduling.limits import LimitUse
+from warrener.sdk.state_encryption import create_key
+from warrener.sdk.values.secret_arguments import ArgumentSecrets
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy
+from warrener.workflows.secret_params import can_encrypt_params, encrypt_secret_params
 from warrener.workflows.sources import find_uses_without_directory
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.triggers import AwaitsOrProducesEntry
@@ -67,6 +73,8 @@ class TargetsAndSchedulingPolicy(NamedTuple):
     own_targets: frozenset[str] = frozenset()
     """The targets that a single user's server has registered, which need no entry in the file."""
     pools: PoolDirectory = PoolDirectory()
+    public_key: str | None = None
+    """Seals the key of secret parameters for the schedulers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +125,7 @@ def parse_submission(
     definition = _parse_definition(submission.workflow)
     run_requests = _list_run_requests(submission)
     planner = SubmissionPlanner(definition, first_call_at=first_call_at)
+    is_python = any(task.policy.is_workflow_function for task in definition.task_templates)
     rows: list[RunRow] = []
     annotations: list[RunTagOrNoteRow] = []
     problems: list[str] = []
@@ -129,6 +138,8 @@ def parse_submission(
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
             params = planner.read_params(request.params, new_params, earlier_params)
+            if is_python and files.public_key:
+                params = _encrypt_params(definition, params, run_request, project, files.public_key)
             request = request.model_copy(update={"params": params})
             row = planner.create_run(
                 owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
@@ -165,6 +176,20 @@ def parse_submission(
         directory_needs=list_directory_needs(definition),
         priorities=priorities,
     )
+
+
+def _encrypt_params(
+    definition: WorkflowDefinition, params: dict[str, Any], request: RunRequest, project: str, public_key: str
+) -> dict[str, Any]:
+    """Return the parameters of a Python workflow, with the secret ones that no client has encrypted."""
+    secrets = ArgumentSecrets("", is_from_here=False)
+    secrets.check_named(None, params)
+    if not (secrets and can_encrypt_params(fields := json.loads(definition.text))):
+        return params
+    # A repetition of an idempotency key must give the same parameters.
+    secrets.key = secrets.derive_key(request.key) if request.key else create_key()
+    sealed_key = seal_key(public_key, request.project or project, STATE_KEYS, secrets.key)
+    return encrypt_secret_params(fields, params, secrets, sealed_key)
 
 
 def _choose_target(name: str | None, files: TargetsAndSchedulingPolicy) -> str | None:

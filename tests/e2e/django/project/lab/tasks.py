@@ -94,3 +94,9 @@ def hang_once(context):
         Path("hanging").touch()
         threading.Event().wait()
     return context.attempt
+
+
+@task
+def log_in(user, password):
+    sys.stdout.write(f"logging in with {password}\n")
+    raise SampleError(f"{password} has {len(password)} characters")

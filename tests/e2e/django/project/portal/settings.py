@@ -5,5 +5,6 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "portal
 TASKS = {
     "default": {"BACKEND": "warrener_plugins.django.backend.WarrenerBackend", "QUEUES": ["default", "mail", "idle"]}
 }
+SECRET_KEY = "only-for-tests"
 TIME_ZONE = "Asia/Tokyo"
 USE_TZ = os.environ.get("USE_TZ") != "false"
