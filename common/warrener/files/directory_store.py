@@ -25,6 +25,7 @@ import time
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -41,6 +42,7 @@ _LINKED_COPY_PATTERN = re.compile(rf"{KEY_PATTERN.pattern}\.[0-7]+\.-?\d+")
 _COPY_STEP_BYTES = 8 * 1024 * 1024
 _RENEWAL_AGE_S = 1.0
 _MAX_SINGLE_SYNCS = 1_000
+_deferred_syncs = ContextVar[set[str] | None]("deferred_syncs", default=None)
 
 
 class StoredContent(NamedTuple):
@@ -275,8 +277,23 @@ class DirectoryStore:
             os.rename(temporary, path)
 
 
+@contextmanager
+def sync_together() -> Iterator[None]:
+    """Delay the work of `sync_files` until the end of a block, so that the files share their waits for the disk."""
+    paths = set[str]()
+    token = _deferred_syncs.set(paths)
+    try:
+        yield
+    finally:
+        _deferred_syncs.reset(token)
+    sync_files(paths)
+
+
 def sync_files(paths: Collection[str]) -> None:
     """Flush some files and their directories to disk, as far as they exist."""
+    if (deferred := _deferred_syncs.get()) is not None:
+        deferred.update(paths)
+        return
     if len(paths) > _MAX_SINGLE_SYNCS:
         os.sync()
         return

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Generic, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from warrener.fs.cancellation import cancellation_check
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_Call = tuple[Callable[[], Any], "asyncio.Future[Any]"]
+
+_MAX_BATCH_S = 0.05
 
 
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -25,8 +29,71 @@ async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
     cancelled = list[bool]()
     context = copy_context()
     context.run(cancellation_check.set, partial(_raise_if, cancelled))
-    future = asyncio.get_running_loop().run_in_executor(None, context.run, partial(func, *args, **kwargs))
+    call = partial(context.run, func, *args, **kwargs)
+    batcher = current_batcher.get()
+    future = asyncio.get_running_loop().run_in_executor(None, call) if batcher is None else batcher.submit(call)
     return await await_uninterruptibly(future, partial(cancelled.append, True))
+
+
+class ThreadBatcher:
+    """Makes the blocking calls of several asyncio tasks in one thread, if they arrive in the same pass of the loop.
+
+    That saves hand-offs, and lets the tasks go on together. If the calls take longer than `_MAX_BATCH_S`, those that
+    are done are delivered, and each of the others gets its own thread.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: deque[_Call] = deque()
+
+    def submit(self, call: Callable[[], T]) -> asyncio.Future[T]:
+        """Return the future for a call's result. It must not be cancelled."""
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            loop.call_soon(self._start)
+        future: asyncio.Future[T] = loop.create_future()
+        self._waiting.append((call, future))
+        return future
+
+    def _start(self) -> None:
+        calls, self._waiting = self._waiting, deque()
+        done: deque[Callable[[], None]] = deque()
+
+        def split() -> None:
+            _deliver(done)
+            with suppress(IndexError):
+                while True:
+                    _start_calls(deque([calls.popleft()]), deque())
+
+        timer = asyncio.get_running_loop().call_later(_MAX_BATCH_S, split)
+        _start_calls(calls, done).add_done_callback(lambda _: timer.cancel())
+
+
+current_batcher = ContextVar[ThreadBatcher | None]("current_batcher", default=None)
+"""Takes the calls of `run_in_thread` in the current asyncio task."""
+
+
+def _start_calls(calls: deque[_Call], done: deque[Callable[[], None]]) -> asyncio.Future[None]:
+    """Make calls in a thread until none is left. `done` gets a function for each, which delivers its result."""
+
+    def work() -> None:
+        while True:
+            try:
+                call, future = calls.popleft()
+            except IndexError:
+                return
+            try:
+                done.append(partial(future.set_result, call()))
+            except BaseException as error:  # noqa: BLE001 - the caller gets it
+                done.append(partial(future.set_exception, error))
+
+    working = asyncio.get_running_loop().run_in_executor(None, work)
+    working.add_done_callback(lambda _: _deliver(done))
+    return working
+
+
+def _deliver(done: deque[Callable[[], None]]) -> None:
+    while done:
+        done.popleft()()
 
 
 def _raise_if(cancelled: list[bool]) -> None:

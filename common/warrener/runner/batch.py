@@ -113,7 +113,7 @@ class BatchJobRunner(JobRunner):
         self._last_preemption_check = time.monotonic()
         return super()._run_part(part)
 
-    def _check_batch_system(self, now: float) -> None:
+    def _check_periodically(self, now: float) -> None:
         if not self._is_suspended:
             self._last_running = now
         if now >= self._last_preemption_check + self._preemption_poll_s:
@@ -186,9 +186,9 @@ class PilotJobRunner(BatchJobRunner):
         self._has_run_srun = False
         return super()._run_part(part)
 
-    def _check_batch_system(self, now: float) -> None:
+    def _check_periodically(self, now: float) -> None:
         """Also note whether the attempt has steps. `srun` waits for a killed step for at least 2 s."""
-        super()._check_batch_system(now)
+        super()._check_periodically(now)
         if self._has_run_srun or now < self._next_srun_check:
             return
         self._next_srun_check = now + BATCH_POLL_S / 2

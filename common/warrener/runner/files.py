@@ -156,6 +156,12 @@ def touch_heartbeat() -> None:
         pass
 
 
+def describe_process() -> str:
+    """Return the content of a `runner` file for this process."""
+    pid = os.getpid()
+    return f"{pid} {ProcessStatus(pid).start_time} {BOOT_ID}\n"
+
+
 def claim_attempt() -> str:
     """Register this process as the attempt's only runner, by creating the `runner` file.
 
@@ -166,9 +172,8 @@ def claim_attempt() -> str:
         os.lstat("unstarted")
     except FileNotFoundError:
         return ""
-    pid = os.getpid()
     temp_name = f".runner.{os.urandom(8).hex()}"
-    record = f"{pid} {ProcessStatus(pid).start_time} {BOOT_ID}\n"
+    record = describe_process()
     file = create_file(temp_name)
     try:
         write_all(file, record.encode())

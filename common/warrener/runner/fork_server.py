@@ -5,19 +5,14 @@ It may die at any time: its runners keep running, and the worker starts a new se
 servers; see `function_server.py`.
 
 Its standard input is a socket. Each message contains a further socket, which connects a new runner to the worker. The
-worker sends the runner an attempt directory, and a descriptor with the rest of the request (see `protocol.py`). The
-runner then does the whole attempt, so that its file work uses another core than the worker:
+worker sends the runner a path, and a descriptor with the rest of the request. The path says what to do:
 
-1. It calls `prepare`, which stages the inputs and creates the attempt directory. If that fails or takes long, it
-   replies `DECLINED` and exits. The worker then does the same itself, where it can wait and be cancelled.
-2. It claims the attempt, and replies with its process record.
-3. It supervises the job.
-4. If the job was short and has succeeded, it calls `collect`. The worker repeats that if it gets no result.
-5. It replies with a line of three fields: the exit report, the job's result file in hexadecimal, and the JSON of what
-   it has collected. Then it waits for another request.
+    a journal              run a list of jobs, with their file work; see `job_list.py`
+    an attempt directory   claim the attempt, reply with the process record, supervise the job, and reply with its exit
+                           report; this is for jobs that must be on the disk before they start, or that are isolated
+    `NO_ATTEMPT`           call a pickled function, and reply with `DONE`; the worker removes directories that way
 
-A request for the directory `NO_ATTEMPT` ends after the first step, with `DONE`. The worker removes directories that way
-once their reports are safe. The server and idle runners exit when the worker closes their sockets.
+The server and idle runners exit when the worker closes their sockets.
 
 The sockets are streams. A read never continues past a descriptor, which separates the requests. Each reply is a line.
 Without `SUPPORTS_FORK_SERVERS`, the worker starts each runner with `--runner`, and its socket as standard input.
@@ -34,7 +29,6 @@ from __future__ import annotations
 
 import gc
 import importlib
-import json
 import marshal
 import os
 import pickle
@@ -47,19 +41,20 @@ from contextlib import suppress
 
 from warrener.core.system.files import close_descriptors
 from warrener.core.system.process_settings import read_inherited_settings, set_process_title
+from warrener.runner import list_journal
 from warrener.runner.factory import can_run_another, create_runner
-from warrener.runner.files import CHUNK_BYTES, claim_attempt, read_bytes, read_spec
+from warrener.runner.files import CHUNK_BYTES, claim_attempt, read_spec
 from warrener.runner.host_limits import HostLimits
 from warrener.runner.job import JobRunner
+from warrener.runner.job_list import JobListRunner, RunnerDirectory
+from warrener.runner.list_request import decode_list_request
 from warrener.runner.processes import RECEIVED_SIGNALS, notify_worker, redirect_to_null, set_up_process
-from warrener.runner.protocol import DECLINED, DONE, FORK, MAX_REPLY_BYTES, NO_ATTEMPT
+from warrener.runner.protocol import DONE, FORK, NO_ATTEMPT
 
 MAX_PATH_BYTES = 8192  # Longer than any valid path.
 LOG_OPEN_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 WORKER_FD = 3  # The descriptor of a runner's socket.
 IDLE_TIMEOUT_S = 10.0
-_RESULT_FILE = "output.json"
-_MAX_FIELD_BYTES = MAX_REPLY_BYTES // 4
 
 
 def receive(sock: socket.socket) -> tuple[bytes, int] | None:
@@ -111,10 +106,35 @@ def _detach(worker_fd: int, handle: Callable[[socket.socket], object]) -> None:
 
 
 def run_attempts(worker: socket.socket, is_current: Callable[[], bool]) -> None:
-    """Run one attempt after another, for as long as this process can be reused."""
+    """Handle one request after another, for as long as this process can be reused."""
+    directory = RunnerDirectory()
+    try:
+        _handle_requests(worker, is_current, directory)
+    finally:
+        directory.remove()
+
+
+def _handle_requests(worker: socket.socket, is_current: Callable[[], bool], directory: RunnerDirectory) -> None:
     wakeup = set_up_process()
     settings = read_inherited_settings()
-    while (request := receive(worker)) and is_current() and (reply := _handle_request(*request, wakeup)):
+    while (request := receive(worker)) and is_current():
+        path, request_fd = request
+        with open(request_fd, "rb") as pipe:
+            data = pipe.read()
+        try:
+            if path == NO_ATTEMPT:
+                reply = _call(data)
+            elif os.path.basename(path).startswith(list_journal.PREFIX.encode()):
+                reply = JobListRunner(WORKER_FD, wakeup, settings, directory).run(path, *decode_list_request(data))
+            else:
+                reply = _run_attempt(path, data, wakeup)
+        except BaseException:
+            if os.getcwd() != "/":
+                os.dup2(os.open("runner.log", LOG_OPEN_FLAGS, 0o600), 2)
+                sys.excepthook(*sys.exc_info())
+            raise
+        if not reply:
+            return
         os.chdir("/")  # This must precede the check for signals. See `attempt_dir.pin_runner`.
         redirect_to_null(0)  # The command shared this open file, including its flags and locks.
         with suppress(BlockingIOError):
@@ -129,53 +149,30 @@ def run_attempts(worker: socket.socket, is_current: Callable[[], bool]) -> None:
             return
 
 
-def _handle_request(directory: bytes, request_fd: int, wakeup: int) -> str | None:
-    """Take the steps of one request. Return the last reply, or `None` to end this process."""
-    with open(request_fd, "rb") as pipe:
-        variables, secrets, prepare, collect = marshal.loads(pipe.read())  # noqa: S302 - it comes from the worker
-    if prepare and not _call(prepare):
-        notify_worker(WORKER_FD, DECLINED)
+def _run_attempt(directory: bytes, request: bytes, wakeup: int) -> str | None:
+    """Run the attempt in a directory. Return the last reply, or `None` to end this process."""
+    variables, secrets = marshal.loads(request)  # noqa: S302 - it comes from the worker
+    os.chdir(directory)
+    set_process_title(b"runner " + directory)
+    if not (record := claim_attempt()):
         return None
-    if directory == NO_ATTEMPT:
-        return DONE
-    if prepare and select.select([WORKER_FD], [], [], 0)[0]:
-        return None  # The worker has given up, and could not block the start without a directory.
+    notify_worker(WORKER_FD, record)
+    spec = read_spec()
+    spec["env"] = variables + spec.get("env", [])
+    job = create_runner(JobRunner, spec, secrets, wakeup)
+    if "own_dir" in spec:
+        job.add_host_limits(HostLimits(spec, job.list_job_processes))
+    report = job.run()
+    return report if can_run_another(job, spec, secrets) else None
+
+
+def _call(request: bytes) -> str | None:
+    """Call a pickled function. If that fails, the worker repeats it, and gets the error."""
     try:
-        os.chdir(directory)
-        set_process_title(b"runner " + directory)
-        if not (record := claim_attempt()):
-            return None
-        notify_worker(WORKER_FD, record)
-        spec = read_spec()
-        spec["env"] = variables + spec.get("env", [])
-        job = create_runner(JobRunner, spec, secrets, wakeup)
-        if "own_dir" in spec:
-            job.add_host_limits(HostLimits(spec, job.list_job_processes))
-        report = job.run()
-    except BaseException:
-        os.dup2(os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600), 2)
-        sys.excepthook(*sys.exc_info())
-        raise
-    return _build_reply(job, report, collect) if can_run_another(job, spec, secrets) else None
-
-
-def _build_reply(job: JobRunner, report: str, collect: bytes) -> str:
-    names = None
-    with suppress(OSError):
-        names = os.listdir("out")
-    result = read_bytes(f"out/{_RESULT_FILE}", _MAX_FIELD_BYTES) if names == [_RESULT_FILE] else b""
-    # The worker may still reject a result file, and then keeps the job's outputs where they are.
-    collected = _call(collect) if collect and job.is_short and job.has_succeeded and names == [] else ""
-    fields = ("" if job.has_printed else result.hex(), collected)
-    return "\t".join([report.rstrip(), *(text if len(text) < _MAX_FIELD_BYTES else "" for text in fields)]) + "\n"
-
-
-def _call(step: bytes) -> str:
-    """Return the result of a step as JSON, or nothing if it fails. The worker then repeats it, and gets the error."""
-    try:
-        return json.dumps(pickle.loads(step)())  # noqa: S301 - it comes from the worker
-    except BaseException:  # noqa: BLE001
-        return ""
+        pickle.loads(request)()  # noqa: S301 - it comes from the worker
+    except Exception:  # noqa: BLE001
+        return None
+    return DONE
 
 
 def _reap(*_: object) -> None:

@@ -159,7 +159,7 @@ class JobRunner:
         self._max_suspension_s = float(spec.get("max_suspension_s", [b"0"])[0])
         self._stop_reason: str | None = None
         self._error: str | None = None
-        self._reserved_fd = reserve_space()
+        self._reserved_fd = self._reserve_space()
         self.is_short = False
         """Whether the job has ended so soon that repeating it after a power failure costs less than syncing."""
 
@@ -333,6 +333,9 @@ class JobRunner:
         if self._stop_reason in (None, "timeout"):
             self._status, self._started, self._ended, self._stop_reason, self._error = end
 
+    def _reserve_space(self) -> int:
+        return reserve_space()
+
     def _open_log(self) -> JobOutputRecorder:
         return JobOutputRecorder(self._max_log_bytes)
 
@@ -454,7 +457,7 @@ class JobRunner:
             if self._stop_poll_interval_s is not None and now >= last_stop_check + self._stop_poll_interval_s:
                 last_stop_check = now
                 self._check_stop(signalled=False)
-            self._check_batch_system(now)
+            self._check_periodically(now)
             if self._no_children or (self._kill_at is not None and now >= self._kill_at):
                 break
             if self._status is not None and self._kill_at is None:
@@ -535,8 +538,8 @@ class JobRunner:
         self._status = status
         self._ended = self._kill_at = time.monotonic()
 
-    def _check_batch_system(self, now: float) -> None:
-        """Do what a batch job has to do in each round of the main loop."""
+    def _check_periodically(self, now: float) -> None:
+        """Do what a subclass has to do in each round of the main loop."""
 
     def _pump(self, pipe: int) -> bool:
         """Record one chunk from a pipe, and return whether the pipe is still open."""

@@ -7,6 +7,12 @@ import os
 from warrener.runner.files import create_file, remove_file, write_all
 
 FILE_BYTES = 1024 * 1024  # The maximum amount of output in one log file.
+MAX_BUFFERED_BYTES = 16 * 1024
+
+
+def encode_chunk(stream: int, data: bytes) -> bytes:
+    """Return some output as it stands in a log file."""
+    return b"oe"[stream : stream + 1] + len(data).to_bytes(4, "big") + data
 
 
 class JobOutputRecorder:
@@ -27,6 +33,9 @@ class JobOutputRecorder:
         self._size = 0  # Bytes written to the current file, including headers.
         self._text_bytes = 0  # Bytes of command output in the current file.
         self._stream_offsets = [0, 0]
+        self._start()
+
+    def _start(self) -> None:
         try:
             self._open_next_file()  # Create the file before the command can put something at its path.
         except OSError:
@@ -39,7 +48,7 @@ class JobOutputRecorder:
                 if self._file < 0 or self._text_bytes >= self._max_file_bytes:
                     self._open_next_file()
                 piece = chunk[: self._max_file_bytes - self._text_bytes]
-                self._write(b"oe"[stream : stream + 1] + len(piece).to_bytes(4, "big") + piece)
+                self._write(encode_chunk(stream, piece))
             except OSError:
                 self.close()  # The header line of the next file shows how much was dropped.
                 self._stream_offsets[stream] += len(chunk)
@@ -89,3 +98,37 @@ class JobOutputRecorder:
             os.ftruncate(self._file, self._size)
             raise
         self._size += len(data)
+
+
+class BufferedRecorder(JobOutputRecorder):
+    """Keeps a short log in memory, until it grows or is told to write files.
+
+    Attributes:
+        is_in_memory: Whether it has no files.
+    """
+
+    def _start(self) -> None:
+        self._chunks: list[tuple[int, bytes]] = []
+        self._free_bytes = MAX_BUFFERED_BYTES
+        self.is_in_memory = True
+
+    def append(self, stream: int, chunk: bytes) -> None:
+        self._free_bytes -= len(chunk)
+        if self._free_bytes < 0:
+            self.write_to_files()
+        if not self.is_in_memory:
+            super().append(stream, chunk)
+        elif chunk:
+            self._chunks.append((stream, chunk))
+
+    def write_to_files(self) -> None:
+        """Write the output so far, and all that follows, to files."""
+        if self.is_in_memory:
+            self.is_in_memory = False
+            super()._start()
+            for stream, chunk in self._chunks:
+                super().append(stream, chunk)
+
+    def encode(self) -> bytes:
+        """Return the chunks that are in memory, as in a file without its first line."""
+        return b"".join([encode_chunk(stream, chunk) for stream, chunk in self._chunks])

@@ -4,33 +4,20 @@ from __future__ import annotations
 
 import marshal
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 FORK = b"fork"
 IMPORT = b"import"
 """Asks a library server for a run server. See `function_server.py`."""
 READY = "ready\n"
 NO_ATTEMPT = b"-"
 DONE = "done\n"
-DECLINED = "declined\n"
 MAX_REPLY_BYTES = 64 * 1024
 ATTEMPT_VARIABLES = (b"WARRENER_", b"TRACEPARENT", b"GIT_CEILING_DIRECTORIES")
 """How the variables begin that differ between equal jobs."""
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 LIMIT_STOP_REASON = "limit"  # The job has reached a limit of its host, which the error names.
-_MARSHAL_VERSION = 2  # A function's runner may have another version of Python than its worker.
+MARSHAL_VERSION = 2  # A function's runner may have another version of Python than its worker.
 
 
-def encode_request(
-    variables: list[bytes],
-    secrets: list[bytes],
-    prepare: Callable[[], object] | None = None,
-    collect: Callable[[], object] | None = None,
-) -> bytes:
-    """Return what a runner gets through a pipe. The variables are `NAME=value` records, which no file may have."""
-    import pickle  # A batch job has no use for it.
-
-    steps = [b"" if step is None else pickle.dumps(step) for step in (prepare, collect)]
-    return marshal.dumps([variables, secrets, *steps], _MARSHAL_VERSION)
+def encode_request(variables: list[bytes], secrets: list[bytes]) -> bytes:
+    """Return the request for an attempt directory. The variables are `NAME=value` records, which no file may have."""
+    return marshal.dumps([variables, secrets], MARSHAL_VERSION)

@@ -12,8 +12,9 @@ import math
 import os
 import secrets
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
@@ -31,7 +32,8 @@ from warrener.fs.safe_io import (
     write_new_file,
 )
 from warrener.fs.tree_removal import empty_trash, move_to_trash
-from warrener.targets.base import Job, StagingDeclinedError
+from warrener.runner.list_request import ListedJob
+from warrener.targets.base import Job
 from warrener.targets.cgroups import CgroupManager
 
 if TYPE_CHECKING:
@@ -48,21 +50,10 @@ _MAX_INDIVIDUAL_SYNCS = 10
 def prepare_local_attempt(
     directory: Path, job: Job, metadata: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
 ) -> bool:
-    """Stage a job and create its attempt directory and cgroups if needed. Return whether a runner already has the job.
-
-    Raises:
-        StagingDeclinedError: If the job's `stage` has failed.
-    """
+    """Create a job's attempt directory and cgroups if needed. Return whether a runner already has the job."""
     if has_runner(directory):
         return True
-    if job.stage is not None and not os.access(directory, os.F_OK):
-        try:
-            job.stage()
-        except Exception as error:
-            raise StagingDeclinedError from error
-    if job.container is None and (argv := remove_shell_fallback(job.argv)) is not job.argv:
-        has_bash = find_program("bash", {**job.env, **job.secrets}.get("PATH", "")).startswith("/")
-        job = replace(job, argv=argv) if has_bash else job
+    job = replace(job, argv=_select_argv(job))
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
     # A power failure ends a job's lease, so its task is retried whether or not the directory survives.
     sync = math.isinf(job.lease_until_s)
@@ -72,6 +63,55 @@ def prepare_local_attempt(
     if not taken:
         write_lease(directory, job.lease_until_s)
     return taken
+
+
+def describe_listed_job(directory: Path, job: Job, metadata: str, cgroups: CgroupManager | None) -> ListedJob:
+    """Create a job's cgroups if needed, and return what the runner of its list gets. Raises `OSError` on failure."""
+    cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
+    # It starts right after it was staged, so no purge has to be looked for.
+    bare = replace(job, argv=_select_argv(job), env={}, input_list="")
+    spec = encode_spec(bare, f"{get_output_dir(directory)}/{OUTPUT_FILE}", cgroup_dirs)
+    return ListedJob(
+        os.fsencode(directory.name),
+        spec + encode_records([f"metadata={metadata}"]),
+        _encode_lease(job.lease_until_s),
+        encode_variables(job.env),
+        encode_variables(job.secrets),
+    )
+
+
+def _select_argv(job: Job) -> Sequence[str]:
+    """Return a job's command, without the fallback to `sh` if this host has bash."""
+    argv = job.argv if job.container is not None else remove_shell_fallback(job.argv)
+    if argv is job.argv:
+        return argv
+    path = job.secrets.get("PATH", job.env.get("PATH", ""))
+    return argv if find_program("bash", path).startswith("/") else job.argv
+
+
+def encode_variables(variables: Mapping[str, str]) -> list[bytes]:
+    """Return a `NAME=value` record for each variable. Raises `OSError` if one contains NUL."""
+    return encode_records([f"{name}={value}" for name, value in variables.items()]).split(b"\0")[:-1]
+
+
+def stage_with_files(job: Job) -> Callable[[], None]:
+    """Return a function that calls a job's `stage`, and then writes its inline files and creates its directories."""
+    return partial(_stage, job.stage, str(job.directory), job.files, job.subdirectories, job.umask)
+
+
+def _stage(
+    stage: Callable[[], None] | None, directory: str, files: Mapping[str, str], names: Sequence[str], umask: int | None
+) -> None:
+    if stage is not None:
+        stage()
+    if files or names:
+        _fill_job_dir(Path(directory), files, names, umask)
+
+
+def _fill_job_dir(directory: Path, files: Mapping[str, str], names: Sequence[str], umask: int | None) -> None:
+    with use_permissions(None if umask is None else FilePermissions(umask)):
+        write_job_files(directory, files)
+        create_directories(directory, names)
 
 
 def prepare_checkpoint(job: Job) -> Job:
@@ -200,10 +240,7 @@ def create_attempt_dir(
             _create_private_dir(output_dir)
             write_attempt_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
-    job_dir = Path(job.directory)
-    with use_permissions(None if job.umask is None else FilePermissions(job.umask)):
-        write_job_files(job_dir, job.files)
-        create_directories(job_dir, job.subdirectories)
+    _fill_job_dir(Path(job.directory), job.files, job.subdirectories, job.umask)
     new = f"{os.path.dirname(directory)}/.new-{secrets.token_hex(8)}"
     _create_private_dir(new)
     try:

@@ -15,7 +15,6 @@ import secrets
 import shutil
 import signal
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -71,17 +70,32 @@ def iter_attempts(attempts: Path) -> Iterator[JobHandle]:
     if not attempts.is_dir():
         return
     for directory in sorted(attempts.iterdir()):
-        match = _ATTEMPT_DIR_PATTERN.fullmatch(directory.name)
-        if match is None:
+        ref = parse_name(directory.name)
+        if ref is None:
             _remove_unfinished(directory)
         elif directory.is_dir():  # Otherwise the attempt has just been cleaned up.
-            ref = AttemptRef(RunId(match[1]), int(match[2]), int(match[3]))
             yield JobHandle(ref, _read_metadata(directory), _read_lease(directory))
+
+
+def parse_name(name: str) -> AttemptRef | None:
+    """Return the attempt whose directory has a name, if there is one."""
+    match = _ATTEMPT_DIR_PATTERN.fullmatch(name)
+    return None if match is None else AttemptRef(RunId(match[1]), int(match[2]), int(match[3]))
+
+
+def build_handle(name: str, spec: bytes) -> JobHandle:
+    """Return the handle of a job that has no directory, and whose lease counts as expired."""
+    ref = parse_name(name)
+    assert ref is not None
+    return JobHandle(ref, _parse_metadata(spec), 0.0)
 
 
 def _read_metadata(directory: Path) -> str:
     """Return the metadata that the worker stored with a job in its `spec` file, even if the text is damaged."""
-    spec = _read_file(directory, "spec", _MAX_SPEC_BYTES) or b""
+    return _parse_metadata(_read_file(directory, "spec", _MAX_SPEC_BYTES) or b"")
+
+
+def _parse_metadata(spec: bytes) -> str:
     return spec.rpartition(b"\0metadata=")[2].rstrip(b"\0").decode(errors="replace")
 
 
@@ -190,16 +204,6 @@ def parse_exit_report(text: bytes) -> JobFinished | None:
         usage=_parse_usage(end),
         is_silent=end.get("is_silent") is True,
     )
-
-
-def parse_runner_reply(line: bytes) -> JobFinished | None:
-    """Parse the last reply of a local runner, which `warrener.runner.fork_server` describes."""
-    report, result, collected = (*line.rstrip(b"\n").split(b"\t"), b"", b"")[:3]
-    ended = parse_exit_report(report)
-    if ended is None or not (result or collected):
-        return ended
-    is_silent = ended.is_silent or bool(result)
-    return replace(ended, is_silent=is_silent, result=bytes.fromhex(result.decode()), collected=collected.decode())
 
 
 def _parse_parts(parts: object) -> tuple[JobStepResult, ...]:

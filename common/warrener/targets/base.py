@@ -156,8 +156,8 @@ class Preload(NamedTuple):
     shared: SharedImport | None = None
 
 
-class StagingDeclinedError(Exception):
-    """A job's `stage` has failed or has taken too long. Nothing has started, and the worker must stage the job."""
+class JobNotStartedError(Exception):
+    """A job has not started with its list. The list has ended early, or the job's `stage` has failed or was slow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,9 +229,9 @@ class Job:
     preload: Preload | None = None
     """For a function job, what a target may import once for many such jobs."""
     stage: Callable[[], None] | None = None
-    """Gives the job its inputs, if that has not been done. Only the local target gets one, and may pickle it."""
+    """Gives the job its inputs, if that has not been done. Only a job in a list has one, which may be pickled."""
     collect: Callable[[], object] | None = None
-    """Stores the job's outputs. The local target may pickle it, and call it if the job has succeeded."""
+    """Stores the job's outputs. The runner of a list may call it if the job has succeeded."""
     name: str = ""
     """`WORKFLOW.TASK`, for people who list the target's jobs. It is not unique, and may contain any character."""
     project: str = DEFAULT_PROJECT
@@ -259,6 +259,8 @@ class JobHandle:
     metadata: str
     lease_until_s: float | None = None
     """The lease at the time the job was listed, for a worker that recovers the job. `None` if there are no leases."""
+    ended: JobFinished | JobLost | None = None
+    """The job's final status, if that was known when it was started with its list."""
 
 
 class JobPostponed(NamedTuple):
@@ -373,8 +375,7 @@ class JobFinished:
     warning: str = ""
     """What the user should know about how the target has run the job."""
     is_silent: bool = False
-    """Whether the job is known to have left no log, no progress and only this `result`, so nothing has to be read."""
-    result: bytes = b""
+    """Whether the job is known to have left no log, no progress and no result, so nothing has to be read."""
     collected: str = ""
     """The JSON of what the job's `collect` has returned, if the target has called it."""
 

@@ -12,6 +12,9 @@ attempt's state:
 
 If both the record and the file `unstarted` are missing, the record counts as damaged.
 
+That is the form of every job that is running. A job with a lease usually starts in a list, though, whose runner gives
+it its directory only in its turn, and records its end in a journal if it was quick; see `warrener.runner.job_list`.
+
 Runners are forked by a helper process and reused for later jobs, as described in `warrener.runner.fork_server`.
 """
 
@@ -21,9 +24,10 @@ import asyncio
 import contextlib
 import itertools
 import os
+import pickle
 import signal
 import socket
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -34,14 +38,13 @@ import structlog
 from warrener.core.concurrency import Batcher
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
-from warrener.fs.cancellation import call_within
 from warrener.fs.tree_removal import remove_trees
 from warrener.model.ids import AttemptRef, RunId
-from warrener.runner.protocol import DECLINED, DONE, NO_ATTEMPT, encode_request
+from warrener.runner.protocol import DONE, NO_ATTEMPT, encode_request
 from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
-from warrener.targets.attempt_creation import encode_records, prepare_local_attempt
+from warrener.targets.attempt_creation import encode_variables, prepare_local_attempt
 from warrener.targets.base import (
     Job,
     JobActive,
@@ -52,16 +55,18 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
-    StagingDeclinedError,
     is_disk_full,
     postpone_for_disk_space,
     reject_target_config,
 )
 from warrener.targets.cgroups import CgroupManager
 from warrener.targets.function_pools import FunctionPools
+from warrener.targets.job_lists import JobList, ListMember
+from warrener.targets.list_launcher import STEP_MODULES, ListLauncher, LongJob, parse_end
+from warrener.targets.list_recovery import recover_lists, wait_for_lists
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit
-from warrener.targets.runner_pool import START_TIMEOUT_S, CommandPool, RunnerPool, receive_reply
+from warrener.targets.runner_pool import START_TIMEOUT_S, CommandPool, RunnerPool, build_start_error, receive_reply
 
 MAX_CONCURRENT_STARTS = 50
 """The socket to the fork server can buffer only a few hundred messages."""
@@ -70,11 +75,7 @@ MAX_CONCURRENT_WRITES = 24
 STOP_TIMEOUT_S = 45.0
 """A runner that has not stopped its job after this long is killed. It is hung, or the job has suspended it."""
 _RETRY_DELAY_S = 1.0
-_STEP_MODULES = ("warrener.targets.attempt_creation", "warrener.files.workspace")
-"""What the runners of a worker's own host need for the `stage` and the `collect` of their jobs."""
-_MAX_STAGING_S = 1.0
-_MAX_COLLECTING_S = 0.25
-"""A runner leaves slower work to the worker, which can cancel it, and does not count it towards the job's timeout."""
+
 _ExitTask = asyncio.Task[JobFinished | JobLost | JobStatusUnknown]
 
 log = structlog.get_logger(__name__)
@@ -103,8 +104,9 @@ class LocalTarget:
         """The timers that kill runners that fail to stop their jobs in time."""
         self._has_steps = lease_dir is None and SUPPORTS_FORK_SERVERS
         """Whether the runners of commands can do file work for the worker."""
-        self._runner_pool = CommandPool(self._attempts, _STEP_MODULES if self._has_steps else ())
+        self._runner_pool = CommandPool(self._attempts, STEP_MODULES if self._has_steps else ())
         self._function_pools = FunctionPools(self._attempts)
+        self._lists = ListLauncher(self._attempts, cgroups, self._follow_long_job)
         self._removals = Batcher(self.remove_trees)
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "attempt-writer")
@@ -127,7 +129,6 @@ class LocalTarget:
         self._function_pools.release_run(run)
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
-        """Start a job. If it has a `stage`, this may also raise `StagingDeclinedError`."""
         _reject_parallel_job(job)
         reject_target_config(job)
         try:
@@ -145,21 +146,39 @@ class LocalTarget:
         directory = self.get_attempt_dir(ref)
         try:
             prepare = partial(prepare_local_attempt, directory, job, metadata, self._cgroups, self._lease_dir)
-            in_runner = self._has_steps and job.stage is not None and job.preload is None
-            if in_runner or not await asyncio.get_running_loop().run_in_executor(self._write_pool, prepare):
+            if not await asyncio.get_running_loop().run_in_executor(self._write_pool, prepare):
                 async with self._start_semaphore:
-                    await self._launch(ref, directory, job, prepare if in_runner else None)
+                    await self._launch(ref, directory, job)
         except FencedError as error:
             return JobPostponed(str(error), FENCED_RETRY_S)
         except OSError as error:
-            raise TaskFailedError(
-                FailureCause.ERROR,
-                f"no runner could be started for attempt {ref}: {error}; check the worker's host",
-                blames_host=True,
-            ) from error
+            raise build_start_error(f"attempt {ref}", error) from error
         return JobHandle(ref, metadata, job.lease_until_s)
 
+    async def start_listed(
+        self, ref: AttemptRef, job: Job, job_list: JobList, *, metadata: str
+    ) -> asyncio.Future[JobHandle | None]:
+        """Add a new job that has a lease, and no container, sandbox or checkpoint, to a list.
+
+        Returns:
+            A future that must not be cancelled. It gets the job's handle when the job has ended or has turned out not
+            to be quick, or `None` if it has not started and can be started again. Its errors are those of `start`.
+        """
+        _reject_parallel_job(job)
+        reject_target_config(job)
+        pool = (await self._function_pools.choose(job)).pool or self._runner_pool
+        member = ListMember(ref, job, metadata, pool, asyncio.get_running_loop().create_future())
+        has_steps = self._has_steps and pool is self._runner_pool
+        job_list.join(member, partial(self._lists.run, job_list, has_steps=has_steps))
+        return member.started
+
+    async def recover_lists(self, is_own: Callable[[JobHandle], bool]) -> Sequence[JobHandle]:
+        """Make the lists of a worker that has ended known to `list_jobs`. Return their jobs that have never started."""
+        return await asyncio.to_thread(recover_lists, self._attempts, is_own)
+
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
+        if ended := {job.ref: job.ended for job in jobs if job.ended is not None}:
+            return {**await self.poll([job for job in jobs if job.ended is None], 0), **ended}
         exit_tasks = {job.ref: await self._get_exit_task(job.ref) for job in jobs}
         if not timeout_s:
             states = await asyncio.gather(*itertools.starmap(self._get_current_state, exit_tasks.items()))
@@ -171,9 +190,11 @@ class LocalTarget:
         return {ref: _get_state(exit_task) for ref, exit_task in exit_tasks.items()}
 
     def open_output(self, job: JobHandle) -> JobOutputReader:
-        return LocalOutputReader(self.get_attempt_dir(job.ref))
+        return self._lists.open_output(job.ref) or LocalOutputReader(self.get_attempt_dir(job.ref))
 
     async def extend_lease(self, job: JobHandle, lease_until_s: float) -> None:
+        if job.ended is not None:
+            return
         try:
             await asyncio.to_thread(attempt_creation.write_lease, self.get_attempt_dir(job.ref), lease_until_s)
         except FileNotFoundError:
@@ -183,7 +204,7 @@ class LocalTarget:
             log.warning("cannot write a job's lease file", attempt=str(job.ref), error=str(error))
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
-        if await self._is_fenced():
+        if job.ended is not None or await self._is_fenced():
             return
         if job.ref not in self._kill_timers:
             self._kill_timers[job.ref] = asyncio.get_running_loop().call_later(STOP_TIMEOUT_S, self._kill, job.ref)
@@ -200,7 +221,8 @@ class LocalTarget:
             if handle is not None:
                 handle.cancel()
         directory = self.get_attempt_dir(job.ref)
-        await self._removals.add(str(directory))
+        if not await self._lists.forget(job.ref):
+            await self._removals.add(str(directory))
         if self._cgroups is not None:
             await asyncio.to_thread(self._cgroups.remove, directory.name)
 
@@ -209,7 +231,7 @@ class LocalTarget:
         remove = partial(remove_trees, paths)
         with contextlib.suppress(OSError):
             if self._has_steps:
-                connection = self._runner_pool.submit(NO_ATTEMPT, encode_request([], [], remove), reuse=True)
+                connection = self._runner_pool.submit(NO_ATTEMPT, pickle.dumps(remove), reuse=True)
                 with contextlib.ExitStack() as cleanup:
                     if await receive_reply(cleanup.enter_context(connection)) == DONE.encode():
                         cleanup.pop_all()
@@ -259,10 +281,21 @@ class LocalTarget:
             return _build_unknown_state(error)
         return _get_state(exit_task)
 
+    def _follow_long_job(self, job: LongJob) -> None:
+        async def read_end() -> JobFinished | None:
+            ended = parse_end(await job.replies.read())
+            return ended[1].status if ended and await job.replies.read() == DONE.encode() else None
+
+        self._follow_runner(job.ref, job.runner, job.pool, job.replies.connection, read_end)
+
     def _follow_runner(
-        self, ref: AttemptRef, runner: ProcessIdentity, pool: RunnerPool, connection: socket.socket
-    ) -> None:
-        """Start the asyncio task that waits for a job which this process has started. The task owns the socket."""
+        self, ref: AttemptRef, runner: ProcessIdentity, pool: RunnerPool, connection: socket.socket,
+        read_end: Callable[[], Awaitable[JobFinished | None]],
+    ) -> None:  # fmt: skip
+        """Start the asyncio task that waits for a job which this process has started. The task owns the socket.
+
+        `read_end` returns the job's status, or `None` if the runner exits instead of taking another request.
+        """
         if ref in self._exit_tasks:  # A concurrent poll has already found the runner through its record.
             connection.close()
             return
@@ -270,7 +303,7 @@ class LocalTarget:
 
         async def wait_for_report() -> JobFinished | JobLost | JobStatusUnknown:
             nonlocal is_released
-            ended = disk.parse_runner_reply(await receive_reply(connection))
+            ended = await read_end()
             if ended is None or ref in self._kill_timers:  # A signal for this job may still be on its way.
                 connection.close()
                 return await self._wait_for_exit(ref, runner)
@@ -300,14 +333,9 @@ class LocalTarget:
             log.warning("job did not stop in time, killing its runner", attempt=str(ref))
             send_signal(runner, signal.SIGKILL)
 
-    async def _launch(self, ref: AttemptRef, directory: Path, job: Job, prepare: Callable[[], bool] | None) -> None:
+    async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
         """Give an attempt to a runner, and wait until it or a competing runner has taken the job."""
-        request = encode_request(
-            _encode_variables(job.env),
-            _encode_variables(job.secrets),
-            prepare and partial(call_within, _MAX_STAGING_S, prepare),
-            partial(call_within, _MAX_COLLECTING_S, job.collect) if self._has_steps and job.collect else None,
-        )
+        request = encode_request(encode_variables(job.env), encode_variables(job.secrets))
         reply = b""
         for reuse in (True, False, False):  # An idle runner or the fork server may exit while handling the request.
             pool = (await self._function_pools.choose(job)).pool or self._runner_pool
@@ -317,10 +345,8 @@ class LocalTarget:
                 reply = await self._wait_for_claim(directory, pool, connection)
                 if (record := disk.parse_runner_record(reply)) is not None:
                     cleanup.pop_all()
-                    self._follow_runner(ref, record, pool, connection)
+                    self._follow_runner(ref, record, pool, connection, partial(_read_exit_report, connection))
                     return
-            if reply == DECLINED.encode():
-                raise StagingDeclinedError
             if await asyncio.to_thread(attempt_creation.has_runner, directory):
                 return
         reason = reply.decode(errors="replace") or await asyncio.to_thread(disk.read_runner_log_tail, directory)
@@ -332,7 +358,7 @@ class LocalTarget:
             async with asyncio.timeout(START_TIMEOUT_S):
                 return await receive_reply(connection)
         except TimeoutError:
-            connection.close()  # A runner that is still staging checks this before it starts the job.
+            connection.close()
             pool.kill()
             runner = await asyncio.to_thread(disk.get_runner_or_block_start, directory)
             if runner.pid == 0 and await asyncio.to_thread(disk.read_exit_status, directory) is None:
@@ -347,6 +373,7 @@ async def stop_all_jobs(attempts: Path, is_selected: Callable[[JobHandle], bool]
         Their attempts. The next worker reports these as lost, so their tasks run again.
     """
     target = LocalTarget(attempts)
+    await asyncio.to_thread(wait_for_lists, attempts, is_selected)
     selected = filter(is_selected, await target.list_jobs())
     jobs = [job for job in selected if disk.is_running(target.get_attempt_dir(job.ref))]
     refs = [job.ref for job in jobs]
@@ -367,8 +394,8 @@ def _reject_parallel_job(job: Job) -> None:
             raise TaskFailedError(FailureCause.REJECTED, message)
 
 
-def _encode_variables(variables: Mapping[str, str]) -> list[bytes]:
-    return encode_records([f"{name}={value}" for name, value in variables.items()]).split(b"\0")[:-1]
+async def _read_exit_report(connection: socket.socket) -> JobFinished | None:
+    return disk.parse_exit_report(await receive_reply(connection))
 
 
 async def _report_unknown_after_delay(error: OSError) -> JobStatusUnknown:

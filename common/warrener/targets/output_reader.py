@@ -156,3 +156,35 @@ def _get_file_size(directory: int, number: int) -> int:
 def _list_file_numbers(directory: int) -> list[int]:
     names = (_FILE.fullmatch(name) for name in os.listdir(directory))
     return sorted(int(name[1]) for name in names if name)
+
+
+class MemoryOutputReader:
+    """The `JobOutputReader` of a job whose log and result are known. It never blocks.
+
+    Args:
+        log: The chunks of a log file.
+        result: The result file, unless this is empty.
+    """
+
+    def __init__(self, log: bytes = b"", result: bytes = b"") -> None:
+        self._log = log
+        self._result = result
+
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:  # noqa: ARG002 - such a log is shorter than any read
+        log, self._log = self._log, b""
+        chunks = []
+        at = 0
+        while at < len(log):
+            end = at + _HEAD_BYTES + int.from_bytes(log[at + 1 : at + _HEAD_BYTES], "big")
+            chunks.append(JobOutputChunk(_STREAMS[log.startswith(b"e", at)], log[at + _HEAD_BYTES : end]))
+            at = end
+        return chunks
+
+    def skip_to_tail(self, tail_bytes: int) -> None:
+        pass
+
+    def read_result(self, max_bytes: int) -> bytes | None:
+        return self._result[:max_bytes] or None
+
+    def read_progress(self) -> str:
+        return ""

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from warrener import runner
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system.base import PYTHON_OPTIONS
 from warrener.core.system.files import open_input_pipe
 from warrener.core.system.supervision import SUPPORTS_FORK_SERVERS
@@ -159,6 +160,12 @@ class CommandPool(RunnerPool):
         self._spawn(command, env, stdin, is_quiet=False)
 
 
+def build_start_error(subject: str, reason: object) -> TaskFailedError:
+    """Return the error for a job that has got no runner."""
+    message = f"no runner could be started for {subject}: {reason}; check the worker's host"
+    return TaskFailedError(FailureCause.ERROR, message, blames_host=True)
+
+
 def has_exited(idle_process: socket.socket) -> bool:
     """Return whether the other end of a socket, on which no reply is due, has been closed."""
     try:
@@ -182,3 +189,31 @@ async def receive_reply(connection: socket.socket) -> bytes:
                 break
             line += connection.recv(waiting.find(b"\n") + 1 or len(waiting))
     return line
+
+
+class ReplyReader:
+    """Reads the lines from a runner that sends many at once."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.connection = connection
+        self._buffer = bytearray()
+
+    @property
+    def has_line(self) -> bool:
+        """Whether `read` returns without waiting."""
+        return b"\n" in self._buffer
+
+    async def read(self) -> bytes:
+        """Return the next line, or nothing if the runner has exited."""
+        while not (end := self._buffer.find(b"\n") + 1):
+            await wait_readable(self.connection.fileno())
+            try:
+                data = self.connection.recv(MAX_REPLY_BYTES)
+            except ConnectionResetError:
+                data = b""
+            if not data:
+                return b""
+            self._buffer += data
+        line = bytes(self._buffer[:end])
+        del self._buffer[:end]
+        return line

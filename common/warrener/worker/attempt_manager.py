@@ -8,8 +8,8 @@ An attempt starts in one of two ways:
   turns it into a claimed attempt.
 
 Short jobs arrive several to a message, and share their commits. They are all claimed when the first gets a slot, and
-reported when the last has ended. If they turn out not to be short, the grants of those that have not started are
-released, and the message returns to its queue.
+run in lists where their executor can do that (see `attempt_lists.py`). If they turn out not to be short, the grants of
+those that have not started are released, and the message returns to its queue.
 
 A finished attempt is reported through the spool if it was claimed, and in the next batch if it was direct. It is not
 reported at all if it now belongs to another worker.
@@ -21,7 +21,7 @@ thread running, no other attempt of the same task starts on this worker until th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -29,13 +29,16 @@ from typing import Any, Literal, TypeAlias, TypeVar
 
 import structlog
 
+from warrener.fs.threads import current_batcher
 from warrener.messages.dispatches import ClaimRejection, Dispatch, StopAttemptCommand
 from warrener.model.ids import AttemptRef, TaskRef
 from warrener.model.task_kinds import TaskKind
 from warrener.runtime.crash_points import crash_point
+from warrener.targets.job_lists import JobList
 from warrener.worker import results
+from warrener.worker.attempt_lists import AttemptList, take_followers
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
-from warrener.worker.executor import AssignedAttempt, PoolSecretsKey, RecoverableExecutor, TaskExecutor
+from warrener.worker.executor import AssignedAttempt, ListingExecutor, PoolSecretsKey, RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import (
     ActiveAttempt,
@@ -130,6 +133,11 @@ STOP_ATTEMPTS_TIMEOUT_S = 6.0
 
 _LONG_CALL_POLL_S = 0.25
 _RECOVERY_GRACE_S = 10.0
+_LATE_GRANT_REASON = "its worker was delayed until the lease had almost expired"
+_MAX_HOLD_S = 0.2
+"""How long a report waits for those of the other attempts from its dispatch message."""
+_LIST_HOLD_S = 0.02
+"""The same for those of a list, whose runner has already waited for others."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -183,6 +191,9 @@ class AttemptManager:
         self._tasks: set[asyncio.Task[None]] = set()
         self._claiming_tasks: set[asyncio.Future[Any]] = set()
         self._long_call_poll_scheduled = False
+        self._listing_executor = executor if isinstance(executor, ListingExecutor) else None
+        self._listed_batches: set[DispatchDelivery] = set()
+        """The messages that have dispatches waiting in lists."""
 
     # ── Starting ──
 
@@ -193,8 +204,20 @@ class AttemptManager:
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
                 claim = item.batch.prefetched_claims.pop(item.ref, None) or self._claim_with_batch(item)
-                item.batch.running += 1
-                self._spawn_tracked(self._run_claimed(item, claim))
+                if followers := take_followers(item, self._slots, self._get_list_key):
+                    self._start_list(item, claim, followers)
+                else:
+                    item.batch.running += 1
+                    self._spawn_tracked(self._run_claimed(item, claim))
+
+    @property
+    def has_lists(self) -> bool:
+        """Whether any dispatch is waiting in a list."""
+        return bool(self._listed_batches)
+
+    async def requeue_waiting(self) -> None:
+        """Return the messages whose dispatches are waiting for a slot, or in a list, to their queue."""
+        await self.requeue([*dict.fromkeys([*self._slots.remove_waiting(), *self._listed_batches])])
 
     async def requeue(self, batches: Sequence[DispatchDelivery]) -> None:
         """Return messages to their queue. One whose waiting dispatches were claimed first waits for their release."""
@@ -204,10 +227,17 @@ class AttemptManager:
                     self._pending_claims[ref] = None
                     batch.prefetched_claims[ref] = released = asyncio.get_running_loop().create_future()
                     released.set_result(GrantedClaim(grant.token, 0.0, dispatched_at=grant.dispatched_at))
-            if batch.prefetched_claims and not batch.is_withdrawn:
-                batch.is_withdrawn = True
-                self._spawn_claiming(self._release_and_requeue(batch))
-        await requeue_deliveries(batch for batch in batches if not batch.prefetched_claims)
+            if batch.prefetched_claims or batch.listed:
+                self._withdraw(batch)
+        await requeue_deliveries(batch for batch in batches if not (batch.prefetched_claims or batch.listed))
+
+    def _withdraw(self, batch: DispatchDelivery) -> None:
+        """Start no further dispatch of a message, and requeue it once their grants have been released."""
+        if not batch.is_withdrawn:
+            batch.is_withdrawn = True
+            for job_list in batch.listed.values():
+                job_list.close()
+            self._spawn_claiming(self._release_and_requeue(batch))
 
     async def recover(self) -> bool:
         """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
@@ -219,7 +249,12 @@ class AttemptManager:
             log.exception("cannot recover earlier attempts, their leases will expire", error=str(error))
             return False
         for assignment in found:
-            if assignment.ref not in self._spooled_reports and assignment.ref not in self._active:
+            if assignment.ref in self._spooled_reports or assignment.ref in self._active:
+                continue
+            if assignment.is_unstarted:
+                report = results.build_unstarted_report(assignment.ref, assignment.token, "its worker has restarted")
+                self._spooled_reports.add(report, assignment.instance_id, results.BASE_REPORT_BYTES, ())
+            else:
                 started_s = asyncio.get_running_loop().time()
                 attempt = ActiveAttempt(assignment, assignment.ref, started_s, claimed=True, recovered=True)
                 attempt.fence_from_s = self._clock.uptime_s() + _RECOVERY_GRACE_S
@@ -257,7 +292,8 @@ class AttemptManager:
     def _register(self, attempt: ActiveAttempt) -> None:
         attempt.assignment.secrets_key = self.secrets_key
         self._active[attempt.ref] = attempt
-        self._recently_started.add(attempt.ref, self._clock.uptime_s())
+        if attempt.assignment.job_list is None:  # Otherwise it may yet be returned, and come here again.
+            self._recently_started.add(attempt.ref, self._clock.uptime_s())
         self._log_sender.attach(attempt)
         if attempt.claimed:
             self._leases.hold(attempt)
@@ -279,11 +315,74 @@ class AttemptManager:
                 await ack_finished_deliveries([batch])
                 crash_point("worker.dispatch-acknowledged")
                 await self._execute(attempt)
-                self._finish_claimed(attempt, expects_more=batch.running > 1 or bool(batch.prefetched_claims))
+                expects_more = batch.running > 1 or bool(batch.prefetched_claims)
+                self._finish_claimed(attempt, _MAX_HOLD_S if expects_more else 0.0)
         finally:
             batch.running -= 1
             self._release_slots(item.dispatch, attempt)
             self.start_pending()
+
+    def _get_list_key(self, item: PendingDispatch) -> Hashable | None:
+        return None if self._listing_executor is None else self._listing_executor.get_list_key(item.dispatch)
+
+    def _start_list(self, first: PendingDispatch, claim: ClaimTask, followers: Sequence[PendingDispatch]) -> None:
+        """Start some dispatches of one message in the slot of the first."""
+
+        def release_slot() -> None:
+            self._slots.release(first.dispatch)
+            self.start_pending()
+
+        batch = first.batch
+        attempts = AttemptList(len(followers) + 1, release_slot)
+        self._listed_batches.add(batch)
+        for item in (first, *followers):
+            batch.listed[item.ref] = attempts.jobs
+            own_claim = claim if item is first else batch.prefetched_claims.pop(item.ref)
+            self._spawn_tracked(self._run_listed(item, own_claim, attempts))
+
+    async def _run_listed(self, item: PendingDispatch, claim: ClaimTask, attempts: AttemptList) -> None:
+        current_batcher.set(attempts.threads)
+        try:
+            attempt = await self._wait_for_grant(item, claim, attempts.jobs)
+            if attempt is None:
+                return
+            attempt.assignment.on_started = partial(self._keep_listed, item)
+            await self._execute(attempt)
+            if attempt.is_returned:
+                self._return_listed(item, claim, attempt)
+            else:
+                self._keep_listed(item)
+                self._finish_claimed(attempt, _LIST_HOLD_S if attempts.unfinished > 1 else 0.0)
+        finally:
+            attempts.jobs.leave(item.ref)
+            self._end_listing(item)
+            attempts.finish_one()
+
+    def _keep_listed(self, item: PendingDispatch) -> None:
+        """Count a dispatch in a list as done for its message, unless that has happened."""
+        if item.ref in item.batch.listed:
+            self._recently_started.add(item.ref, self._clock.uptime_s())
+            if item.batch.remaining > 1:
+                item.batch.remaining -= 1
+            else:
+                self._spawn_tracked(ack_finished_deliveries([item.batch]))
+            crash_point("worker.dispatch-acknowledged")
+            self._end_listing(item)
+
+    def _return_listed(self, item: PendingDispatch, claim: ClaimTask, attempt: ActiveAttempt) -> None:
+        self._leases.release(attempt)
+        self._forget(attempt)
+        self._log_sender.drop(attempt)
+        self._pending_claims[item.ref] = None
+        item.batch.prefetched_claims[item.ref] = claim
+        self._withdraw(item.batch)
+
+    def _end_listing(self, item: PendingDispatch) -> None:
+        batch = item.batch
+        if batch.listed.pop(item.ref, None) is not None and not batch.listed:
+            self._listed_batches.discard(batch)
+            if batch.lists_settled is not None:
+                batch.lists_settled.set()
 
     async def _run_recovered(self, attempt: ActiveAttempt) -> None:
         try:
@@ -357,6 +456,9 @@ class AttemptManager:
 
     async def _release_and_requeue(self, batch: DispatchDelivery) -> None:
         try:
+            if batch.listed:
+                batch.lists_settled = asyncio.Event()
+                await batch.lists_settled.wait()
             await asyncio.gather(*(self._release(ref, claim) for ref, claim in batch.prefetched_claims.items()))
         finally:
             for ref in batch.prefetched_claims:
@@ -369,7 +471,9 @@ class AttemptManager:
         if isinstance(reply, GrantedClaim):
             await self._claims.release(ref, reply)
 
-    async def _wait_for_grant(self, item: PendingDispatch, claim: ClaimTask) -> ActiveAttempt | None:
+    async def _wait_for_grant(
+        self, item: PendingDispatch, claim: ClaimTask, job_list: JobList | None = None
+    ) -> ActiveAttempt | None:
         """Wait for the reply to a claim, and return the attempt if it may start."""
         dispatch = item.dispatch
         reply: GrantedClaim | ClaimRejection | None = None
@@ -389,10 +493,10 @@ class AttemptManager:
                 dispatch = dispatch.model_copy(update=fields)
             until_s = reply.claimed_s + dispatch.lease_s
             if self._leases.has_time_left(until_s, dispatch.lease_s):
-                return self._register_granted(dispatch, reply.token, until_s, stop)
+                return self._register_granted(dispatch, reply.token, until_s, stop, job_list)
             log.warning("claim granted too late to start the attempt", attempt=str(dispatch.ref))
             self._spooled_reports.add(
-                results.build_late_grant_report(dispatch.ref, reply.token),
+                results.build_unstarted_report(dispatch.ref, reply.token, _LATE_GRANT_REASON),
                 self._identity.instance_id,
                 results.BASE_REPORT_BYTES,
                 (),
@@ -406,16 +510,22 @@ class AttemptManager:
         return await self._claims.claim(dispatch)
 
     def _register_granted(
-        self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "revoked"] | None
+        self,
+        dispatch: Dispatch,
+        token: str,
+        until_s: float,
+        stop: Literal["cancelled", "revoked"] | None,
+        job_list: JobList | None,
     ) -> ActiveAttempt:
         assignment = AssignedAttempt(
             dispatch, self._identity.site, token, self._identity.instance_id, until_s, discard_log, stop
         )
+        assignment.job_list = job_list
         attempt = ActiveAttempt(assignment, dispatch.ref, asyncio.get_running_loop().time(), claimed=True)
         self._register(attempt)
         return attempt
 
-    def _finish_claimed(self, attempt: ActiveAttempt, *, expects_more: bool = False) -> None:
+    def _finish_claimed(self, attempt: ActiveAttempt, hold_s: float = 0.0) -> None:
         """Queue a finished attempt's report for storage and delivery, or drop it if the attempt was revoked."""
         self._leases.release(attempt)
         self._forget(attempt)
@@ -427,7 +537,7 @@ class AttemptManager:
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
         log_chunks = self._log_sender.finish(attempt)
         self._spooled_reports.add(
-            report, attempt.assignment.instance_id, attempt.result.size_bytes, log_chunks, expects_more=expects_more
+            report, attempt.assignment.instance_id, attempt.result.size_bytes, log_chunks, hold_s=hold_s
         )
 
     # ── Direct calls ──

@@ -19,7 +19,7 @@ from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobNotStartedError
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
@@ -126,6 +126,9 @@ class AttemptRunner:
         self, attempt: ActiveAttempt, output: Any, error: BaseException | None
     ) -> results.AttemptResult | None:
         """Convert the executor's output or error into a result."""
+        if isinstance(error, JobNotStartedError) and not attempt.interrupted:
+            attempt.is_returned = True
+            return None
         if error is None and not _has_exceeded_timeout(attempt):
             try:
                 # This also applies after a stop request, because the work finished before it could be killed.

@@ -161,6 +161,7 @@ class DispatchConsumer:
         )
         direct = self._is_direct(delivery, message)
         batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.dispatches))
+        batch.size = len(message.dispatches)
         if not delivery.redelivered:
             batch.grants = {dispatch.ref: dispatch.grant for dispatch in message.dispatches if dispatch.grant}
         self._slots.enqueue(batch, message.dispatches)
@@ -206,7 +207,7 @@ class DispatchConsumer:
     async def _wait_for_capacity(self) -> None:
         if self._slots.has_capacity.is_set():
             return
-        is_in_batch = any(item.batch.started for item in self._slots.list_waiting())
+        is_in_batch = self._attempts.has_lists or any(item.batch.started for item in self._slots.list_waiting())
         timeout_s = _BATCH_SLOT_WAIT_S if is_in_batch or self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
         # On a slow network, a slot often becomes free in less time than it takes to pause and to resume.
         timeout_s = max(timeout_s, min(2 * self._pause_duration_s, _MAX_SLOT_WAIT_S))
@@ -247,7 +248,7 @@ class DispatchConsumer:
         async with self._lock:
             if self._subscription is not None:
                 await self._subscription.pause()
-            await self._attempts.requeue(self._slots.remove_waiting())
+            await self._attempts.requeue_waiting()
 
     async def _resume(self, reason: str) -> None:
         async with self._lock:

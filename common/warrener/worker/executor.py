@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -46,8 +46,10 @@ from warrener.plugins import PluginGroup
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.values.secret_arguments import Revealed, has_secrets, reveal
+from warrener.targets.job_lists import JobList
 
 S = TypeVar("S", bound=BaseModel)
+T = TypeVar("T")
 
 
 class LogWriter(Protocol):
@@ -125,10 +127,25 @@ class AssignedAttempt:
     """The key for the dispatch's `secrets`."""
     parsed_spec: tuple[Dispatch, BaseModel] | None = field(default=None, repr=False)
     """The last result of `parse_spec`, with the dispatch that it is for."""
+    job_list: JobList | None = field(default=None, repr=False)
+    """The list in which the job starts, if the attempt shares its slot with others. See `ListingExecutor`."""
+    on_started: Callable[[], None] = field(default=lambda: None, repr=False)
+    """The executor calls this once the job of such an attempt has started."""
+    is_unstarted: bool = False
+    """Whether an earlier worker process has left the attempt in a list, and its job has never started."""
 
     @property
     def ref(self) -> AttemptRef:
         return self.dispatch.ref
+
+    def share(self, name: str, find: Callable[[], T]) -> T:
+        """Return something that is equal for the attempts of a list, and find it only once."""
+        return find() if self.job_list is None else self.job_list.share(name, find)
+
+    def leave_list(self) -> None:
+        """Keep the other jobs of the attempt's list from waiting for this one."""
+        if self.job_list is not None:
+            self.job_list.leave(self.ref)
 
     def report_wait(self, reason: str, *, down: bool = False) -> None:
         """Set the progress message to the reason why the attempt is waiting. An empty reason clears it.
@@ -247,6 +264,18 @@ class RestartableExecutor(Protocol):
         Raises:
             InvalidSettingsError: If that code cannot be loaded. The earlier version then stays.
         """
+        ...
+
+
+@runtime_checkable
+class ListingExecutor(Protocol):
+    """An executor that can run short jobs one after another in one slot. See `warrener.worker.attempt_lists`.
+
+    For an assignment with a `job_list`, `execute` raises `JobNotStartedError` if the job has to start elsewhere.
+    """
+
+    def get_list_key(self, dispatch: Dispatch) -> Hashable | None:
+        """Return what is equal for the jobs that can share a list, or `None` if a job goes alone."""
         ...
 
 

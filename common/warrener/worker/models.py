@@ -20,6 +20,7 @@ from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.model.ids import AttemptRef, InstanceId, WorkerName
 from warrener.model.pools import get_worker_pool
 from warrener.model.task_kinds import TaskKind
+from warrener.targets.job_lists import JobList
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
 
@@ -64,6 +65,12 @@ class DispatchDelivery:
     """The claims of its dispatches that are still waiting for a slot."""
     grants: Mapping[AttemptRef, ClaimGrant] = field(default_factory=dict)
     """The grants that have come with its dispatches, unless the message has been returned before."""
+    size: int = 1
+    """The number of its dispatches."""
+    listed: dict[AttemptRef, JobList] = field(default_factory=dict)
+    """Its dispatches that are waiting in lists. Each will either start or be added to `prefetched_claims`."""
+    lists_settled: asyncio.Event | None = None
+    """Is set when `listed` has become empty, if anything waits for that."""
 
 
 async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
@@ -128,6 +135,8 @@ class ActiveAttempt:
     timer: asyncio.TimerHandle | None = None
     """The timer that stops the attempt when its timeout expires."""
     result: AttemptResult | None = None
+    is_returned: bool = False
+    """Whether the attempt's job has not started with its list, so that its grant must be released."""
     finished: bool = False
     """Whether the attempt has run to its end or has been dropped."""
     log_chunks: Sequence[LogChunk] = ()

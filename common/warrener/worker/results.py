@@ -228,9 +228,9 @@ def _is_host_fault(error: BaseException) -> bool:
     return False
 
 
-def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
-    """Return the report for an attempt that was not started, because its lease had almost expired on arrival."""
-    message = "the attempt was not started because its worker was delayed until the lease had almost expired"
+def build_unstarted_report(ref: AttemptRef, token: str, reason: str) -> AttemptReport:
+    """Return the report for an attempt that was granted but has not started, and so does not count."""
+    message = f"the attempt was not started because {reason}"
     return AttemptReport(
         run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,
         message=message, started=False,

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 
 from warrener.broker.base import MAX_PRIORITY
 from warrener.messages.dispatches import Dispatch
@@ -131,6 +132,20 @@ class SlotAllocator:
             return item
         self.update_capacity()
         return None
+
+    def take_sharing(
+        self, first: PendingDispatch, count: int, is_wanted: Callable[[PendingDispatch], bool]
+    ) -> list[PendingDispatch]:
+        """Return up to `count` waiting dispatches that will use the slots and the GPUs of another after it."""
+        queue = self._waiting[first.dispatch.priority]
+        taken = [*islice(filter(is_wanted, queue), count)]
+        identities = {*map(id, taken)}
+        self._waiting[first.dispatch.priority] = deque(item for item in queue if id(item) not in identities)
+        self._waiting_slots -= sum(self._get_required_slots(item.dispatch) for item in taken)
+        self.update_capacity()
+        if (gpus := first.dispatch.gpus) is None:
+            return taken
+        return [item._replace(dispatch=item.dispatch.model_copy(update={"gpus": gpus})) for item in taken]
 
     def list_waiting(self) -> list[PendingDispatch]:
         return [item for queue in self._waiting.values() for item in queue]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,6 +16,7 @@ from warrener.files.requests import FileRequestHandler
 from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.collector import collect
+from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -24,8 +25,10 @@ from warrener.model.task_kinds import TaskKind
 from warrener.targets.base import (
     Job,
     JobActive,
+    JobFinished,
     JobHandle,
     JobLost,
+    JobNotStartedError,
     LeaseEnforcingTarget,
     Target,
 )
@@ -143,6 +146,17 @@ class JobExecutor:
                 return {"exit_code": 0} if dispatch.touch.time_s is None else dispatch.touch.output
             return await self._execute_job(assignment)
 
+    def get_list_key(self, dispatch: Dispatch) -> Hashable | None:
+        body = dispatch.body
+        is_job = dispatch.history is None and dispatch.touch is None and FILES_FIELD not in body
+        is_isolated = dispatch.is_confined or dispatch.check_inputs or self._files.sandbox is not None
+        if not (self._starter.has_lists and is_job) or is_isolated or dispatch.on_lost != "retry":
+            return None
+        is_in_container = (body.get("environment") or {}).get("manager") == "container" or self._files.default_image
+        if is_in_container or body.get("secrets") or body.get("checkpoint"):
+            return None
+        return dispatch.run, dispatch.slots, body.get("function"), str(body.get("resources"))
+
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         try:
             launched = await self._starter.start(assignment)
@@ -150,6 +164,19 @@ class JobExecutor:
             if assignment.ref not in self._launcher.handles:
                 await await_uninterrupted(self._files.restore_old_outputs(assignment.ref, assignment))
             raise
+        except JobNotStartedError:
+            await await_uninterrupted(self._remove_attempt(assignment.ref))
+            raise
+        except asyncio.CancelledError:
+            is_left_in_list = assignment.job_list is not None and assignment.ref not in self._launcher.handles
+            if is_left_in_list and assignment.stop_reason is None:  # No later worker will know of it.
+                await await_uninterrupted(self._remove_attempt(assignment.ref))
+            raise
+        finally:
+            assignment.leave_list()
+        if assignment.job_list is not None and isinstance(launched.handle.ended, JobFinished):
+            assignment.duration_s = launched.handle.ended.duration_s  # The others of its list do not count.
+        assignment.on_started()
         return await self._finisher.complete(launched)
 
     async def _execute_file_request(self, assignment: AssignedAttempt) -> Json:
@@ -223,7 +250,7 @@ class JobExecutor:
             await self._launcher.extend_lease(assignment)
 
     async def recover(self) -> Sequence[AssignedAttempt]:
-        recovered: list[AssignedAttempt] = []
+        recovered = await self._recover_unstarted()
         existing = await self._launcher.list_own_jobs()
         self._files.swaps.unsettled.update(handle.ref for handle in existing if self._files.host.is_local)
         states = await self._target.poll(existing, 0) if existing else {}
@@ -254,6 +281,17 @@ class JobExecutor:
                 await self._discard_unstarted(handle)
         self._has_recovered = True
         return recovered
+
+    async def _recover_unstarted(self) -> list[AssignedAttempt]:
+        """Return the attempts that were waiting in the lists of an earlier worker process, and remove their files."""
+        unstarted = []
+        for handle in await self._launcher.recover_lists():
+            with suppress(ValueError, KeyError, TypeError, RecursionError):  # It then counts as lost.
+                unstarted.append(self._launcher.adopt(handle))
+                unstarted[-1].is_unstarted = True
+            self._files.swaps.unsettled.add(handle.ref)
+            await self._remove_attempt(handle.ref)
+        return unstarted
 
     def list_runs_with_jobs(self) -> set[RunId] | None:
         """Return the runs for which this worker has jobs at its target, or `None` if it has not found out yet."""

@@ -43,4 +43,5 @@ async def test_trivial_job_takes_few_threads_and_directories(
     directories = [call for call in mkdir.call_args_list if "/store/" not in str(call.args[0])]
     assert threads.call_count <= 7 * count
     assert len(directories) <= 4 * count
-    assert [*worker.site.work_dir.iterdir(), *worker.site.attempts_dir.iterdir()] == []
+    assert [*worker.site.work_dir.iterdir(), *worker.site.attempts_dir.glob("[!.]*")] == []
+    assert [*worker.site.attempts_dir.glob(".list-*")] == []

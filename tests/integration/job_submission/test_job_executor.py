@@ -231,7 +231,7 @@ class TestCancelled:
             """Simulate a suspended host, on which the worker does not notice that the job has exited."""
             await awake.wait()
 
-        assignment = worker.make_assignment(script)
+        assignment = worker.make_assignment(f"sleep 0.2; {script}")  # A quick job would leave no `exit.json`.
         with monkeypatch.context() as patch:
             patch.setattr(local, "wait_for_exit", sleeps)
             execution = asyncio.create_task(worker.executor.execute(assignment))
@@ -248,17 +248,25 @@ class TestCancelled:
         assert worker.output["stdout"] == "done\n"
 
     async def test_result_is_reported_if_job_finished_before_start_returned(self, worker, monkeypatch):
-        awake, start = asyncio.Event(), local.LocalTarget.start
+        awake, start = asyncio.Event(), local.LocalTarget.start_listed
+        ended = asyncio.Event()
 
         async def starts_and_sleeps(*given, **more):
             started = await start(*given, **more)
-            await awake.wait()
-            return started
 
-        monkeypatch.setattr(local.LocalTarget, "start", starts_and_sleeps)
+            async def sleep():
+                handle = await started
+                await worker.target.poll([handle], 60)
+                ended.set()
+                await awake.wait()
+                return handle
+
+            return asyncio.create_task(sleep())
+
+        monkeypatch.setattr(local.LocalTarget, "start_listed", starts_and_sleeps)
         assignment = worker.make_assignment('echo 7 > "$WARRENER_OUTPUT"')
         execution = asyncio.create_task(worker.executor.execute(assignment))
-        await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "exit.json").exists)
+        await ended.wait()
         assignment.stop_reason = "revoked"
         execution.cancel()
         awake.set()

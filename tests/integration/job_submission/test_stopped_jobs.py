@@ -123,15 +123,15 @@ async def test_stop_of_unstarted_remote_attempt_survives_channel_close(sshd: Ssh
 
 
 async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
-    assignment, launch = worker.make_assignment("sleep 300"), worker.target._launch
+    assignment, launch = worker.make_assignment("sleep 300"), worker.target.start_listed
     writing = BlockedCall(attempt_creation.write_lease)
 
-    async def launched(*given):
-        await launch(*given)
+    async def launched(*given, **more):
         assignment.lease_until_s += 10
         monkeypatch.setattr(attempt_creation, "write_lease", writing)
+        return await launch(*given, **more)
 
-    monkeypatch.setattr(worker.target, "_launch", launched)
+    monkeypatch.setattr(worker.target, "start_listed", launched)
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(lambda: writing.called.is_set() and worker.list_processes(assignment.ref))
     cancel(assignment, execution)
@@ -142,8 +142,8 @@ async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
 
 
 async def test_stop_while_output_is_read_keeps_result(worker, monkeypatch):
-    # The result of a silent job comes with the runner's reply, so nothing would be read.
-    assignment, reading = worker.make_assignment(f"echo text; {SEVEN}"), BlockedCall(finisher.get_job_output)
+    # The output of a quick job comes with the runner's reply, so nothing would be read.
+    assignment, reading = worker.make_assignment(f"echo text; sleep 0.2; {SEVEN}"), BlockedCall(finisher.get_job_output)
     monkeypatch.setattr(finisher, "get_job_output", reading)
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(reading.called.is_set)

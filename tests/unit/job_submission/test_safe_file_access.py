@@ -59,7 +59,8 @@ ALLOWED = {
     "files.py": {"read_bytes", "create_file", "write_reserved", "sync_paths"},
     "job.py": {"_write_end_event"},  # This writes next to the attempt directories, where jobs do not know the name.
     "usage.py": {"enter_cgroups"},
-    "fork_server.py": {"_handle_request"},
+    "fork_server.py": {"_handle_requests"},
+    "job_list.py": {"_overwrite"},
     # These read the worker's own installed modules.
     "conda.py": {"_read_installer"},
     "container.py": {"_plan_conversion"},

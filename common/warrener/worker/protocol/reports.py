@@ -152,8 +152,6 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
     return attempt.result.to_report(attempt.ref, attempt.assignment.token)
 
 
-_MAX_HOLD_S = 0.2
-"""How long a report waits for those of the other attempts from its dispatch message."""
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
@@ -229,12 +227,12 @@ class SpooledReportSender:
         size_bytes: int,
         log_chunks: Sequence[LogChunk],
         *,
-        expects_more: bool = False,
+        hold_s: float = 0.0,
     ) -> None:
         """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
 
-        `instance_id` identifies the worker process to which the attempt was granted. With `expects_more`, the report
-        waits briefly for the next ones, so that they share a sync, a message and the scheduler's commit.
+        `instance_id` identifies the worker process to which the attempt was granted. The report waits up to `hold_s`
+        for the next ones, so that they share a sync, a message and the scheduler's commit.
         """
         spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
@@ -243,10 +241,10 @@ class SpooledReportSender:
         self._entries[report.ref] = entry
         self._unwritten.append(entry)
         self._progress_made.clear()
-        if not expects_more:
+        if not hold_s:
             self._end_hold()
         elif self._hold is None:
-            self._hold = asyncio.get_running_loop().call_later(_MAX_HOLD_S, self._end_hold)
+            self._hold = asyncio.get_running_loop().call_later(hold_s, self._end_hold)
 
     def _end_hold(self) -> None:
         if self._hold is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
@@ -16,10 +16,10 @@ from warrener.targets.base import (
     JobFinished,
     JobHandle,
     JobLost,
-    JobOutputChunk,
     JobOutputReader,
     JobStatusUnknown,
 )
+from warrener.targets.output_reader import MemoryOutputReader
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.attempts.logs import JobLogFollower
 from warrener_services.job_submission.attempts.poller import JobStatusPoller
@@ -64,25 +64,6 @@ class HostAccess(NamedTuple):
         return cls(MAX_REMOTE_POLL_INTERVAL_S, can_be_unreachable=True, readers=readers, is_detached=is_detached)
 
 
-class _SilentReader:
-    """The `JobOutputReader` of a job that has left at most a known result. It never blocks."""
-
-    def __init__(self, result: bytes) -> None:
-        self._result = result
-
-    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:  # noqa: ARG002
-        return ()
-
-    def skip_to_tail(self, tail_bytes: int) -> None:
-        pass
-
-    def read_result(self, max_bytes: int) -> bytes | None:
-        return self._result[:max_bytes] or None
-
-    def read_progress(self) -> str:
-        return ""
-
-
 class JobFollower:
     """Follows the job of one attempt.
 
@@ -106,6 +87,8 @@ class JobFollower:
         Raises:
             TaskFailedError: If the job is still queued after its start timeout. The caller must then kill it.
         """
+        if handle.ended is not None:
+            return handle.ended
         ending = poller.get_exit_future(handle)
         interval_s = LOG_POLL_INTERVAL_S
         while not ending.done():
@@ -148,7 +131,12 @@ class JobFollower:
         try:
             if isinstance(ended, JobFinished) and ended.is_silent:
                 self.progress.set_wait_reason(None)
-                return then(_SilentReader(ended.result))
+                return then(MemoryOutputReader())
+            if isinstance(self._reader, MemoryOutputReader):
+                self.log.read(ended=True)
+                self.log.flush()
+                self.progress.set_wait_reason(None)
+                return then(self._reader)
             return await self._read(partial(then, self._reader), ended=True)
         finally:
             self.progress.stop_timeout()

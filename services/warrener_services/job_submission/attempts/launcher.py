@@ -9,16 +9,18 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Literal
 
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import await_uninterruptibly
 from warrener.messages.dispatches import Dispatch
 from warrener.model.ids import AttemptRef, InstanceId, WorkerName
 from warrener.targets.base import (
@@ -26,11 +28,14 @@ from warrener.targets.base import (
     JobFinished,
     JobHandle,
     JobLost,
+    JobNotStartedError,
     JobPostponed,
     LeaseEnforcingTarget,
     Target,
     TargetUnreachable,
 )
+from warrener.targets.job_lists import JobList
+from warrener.targets.local import LocalTarget
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.attempts.cancellation import await_uninterrupted
@@ -72,6 +77,30 @@ class JobLauncher:
         if dispatch.max_queued_s is not None and not isinstance(self._target, LeaseEnforcingTarget):
             assignment.dispatch = dispatch.model_copy(update={"queued_until_s": time.time() + dispatch.max_queued_s})
         return await self._submit(assignment, job, self._start_semaphore)
+
+    async def start_listed(self, assignment: AssignedAttempt, job: Job, job_list: JobList) -> JobHandle:
+        """Do the same with `LocalTarget.start_listed`. A stop request or a shutdown closes the list.
+
+        Raises:
+            JobNotStartedError: If the job has not started.
+        """
+        assert isinstance(self._target, LocalTarget)
+        job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
+        metadata = self.encode_metadata(assignment)
+        started = await self._target.start_listed(assignment.ref, job, job_list, metadata=metadata)
+        try:
+            if (handle := await await_uninterruptibly(started, job_list.close)) is None:
+                raise JobNotStartedError
+            self._handles[assignment.ref] = handle
+            if _get_lease_deadline_s(assignment) != job.lease_until_s:
+                await self.extend_lease(assignment)
+        except asyncio.CancelledError:
+            if started.exception() is not None or (handle := started.result()) is None:
+                raise
+            self._handles[assignment.ref] = handle
+            if assignment.stop_reason is None:
+                raise
+        return handle
 
     async def resume(self, assignment: AssignedAttempt, job: Job) -> None:
         """Give the target a recovered job again, because an earlier worker may have exited before submitting it."""
@@ -150,16 +179,17 @@ class JobLauncher:
         """Return the jobs that a worker with this name has left at the target."""
         return [handle for handle in await self._target.list_jobs() if is_owned_by(self._worker, handle)]
 
+    async def recover_lists(self) -> Sequence[JobHandle]:
+        """Call `LocalTarget.recover_lists` for a worker with this name. Other targets have no lists."""
+        if not isinstance(self._target, LocalTarget):
+            return ()
+        return await self._target.recover_lists(partial(is_owned_by, self._worker))
+
     def encode_metadata(self, assignment: AssignedAttempt) -> str:
         """Return the text that is stored with an attempt's job."""
-        return json.dumps(
-            {
-                "worker": self._worker,
-                "instance_id": assignment.instance_id,
-                "token": assignment.token,
-                "dispatch": assignment.dispatch.model_dump(mode="json", exclude_defaults=True, exclude={"history"}),
-            }
-        )
+        dispatch = assignment.dispatch.model_dump_json(exclude_defaults=True, exclude={"history"})
+        claim = json.dumps({"worker": self._worker, "instance_id": assignment.instance_id, "token": assignment.token})
+        return f'{claim[:-1]}, "dispatch": {dispatch}}}'
 
     def adopt(self, handle: JobHandle) -> AssignedAttempt:
         """Take over a job of an earlier worker process, and return its attempt.

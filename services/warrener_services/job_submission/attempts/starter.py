@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.threads import run_in_thread
 from warrener.messages.state_keys import decrypt_keys
 from warrener.model.ids import AttemptRef
 from warrener.runtime.crash_points import crash_point
@@ -28,10 +29,11 @@ from warrener.targets.base import (
     Job,
     JobActive,
     JobHandle,
+    JobNotStartedError,
     LeaseEnforcingTarget,
-    StagingDeclinedError,
     Target,
 )
+from warrener.targets.job_lists import JobList
 from warrener.targets.local import LocalTarget
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -100,6 +102,7 @@ class JobStarter:
 
     Attributes:
         redactors: What removes the secrets from the output of each job. The executor deletes the entries.
+        has_lists: Whether jobs start in lists. See `warrener.targets.job_lists`.
     """
 
     def __init__(
@@ -122,6 +125,7 @@ class JobStarter:
         self._max_processes = max_processes
         self._enforces_lease = isinstance(target, LeaseEnforcingTarget)
         self._is_on_own_host = isinstance(target, LocalTarget) and files.host.is_local
+        self.has_lists = self._is_on_own_host and type(target) is LocalTarget  # A plug-in may override `start`.
         self._has_host_limits = is_shared and self._is_on_own_host
         self._build_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_BUILDS)
         self.redactors: dict[AttemptRef, SecretRedactor] = {}
@@ -152,7 +156,11 @@ class JobStarter:
         return Attempt(assignment, kind, isolation)
 
     async def start(self, assignment: AssignedAttempt, on_staged: Callable[[], None] | None = None) -> LaunchedJob:
-        """Give an attempt's job its files, and start it. `on_staged` is called in between."""
+        """Give an attempt's job its files, and start it. `on_staged` is called in between.
+
+        Raises:
+            JobNotStartedError: If the attempt shares its list with others, and its job has not started there.
+        """
         if quota_error := assignment.dispatch.quota_error:
             raise TaskFailedError(FailureCause.REJECTED, f"the job was not started, because {quota_error}")
         received_ns = time.time_ns()
@@ -164,7 +172,8 @@ class JobStarter:
         await self._adapt_dispatch(assignment)
         attempt = self.choose(assignment, self.get_spec(assignment))
         inherited = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
-        inherited = self._files.activate_project(inherited, attempt.spec.directory)
+        activate = partial(self._files.activate_project, inherited, attempt.spec.directory)
+        inherited = assignment.share("variables", activate)
         if isinstance(self._target, EnvironmentProvidingTarget):
             inherited = self._inherited_env.select_overrides(inherited)
         job = await self._build(attempt, self.get_spec(assignment), attempt.isolation.select_env(inherited))
@@ -172,25 +181,34 @@ class JobStarter:
         job = await self._add_command_settings(assignment, job)
         job = self._add_host_limits(assignment, job)
         job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
-        is_plain = self._is_on_own_host and type(attempt.isolation) is Isolation and job.checkpoint is None
+        is_plain = self.has_lists and type(attempt.isolation) is Isolation and job.checkpoint is None
+        job_list = None
+        if is_plain and on_staged is None and assignment.dispatch.on_lost == "retry":
+            job_list = assignment.job_list or JobList(1)
+        elif assignment.job_list is not None:
+            raise JobNotStartedError
         try:
-            attempt, handle = await self._launch(attempt, job, on_staged, uses_runner=is_plain and on_staged is None)
-        except StagingDeclinedError:
-            attempt, handle = await self._launch(attempt, job, on_staged, uses_runner=False)
+            attempt, handle = await self._launch(attempt, job, on_staged, job_list)
+        except JobNotStartedError:
+            if assignment.job_list is not None:
+                raise
+            attempt, handle = await self._launch(attempt, job, on_staged, None)
         return LaunchedJob(attempt, _strip(assignment, job), handle, redactor)
 
     async def _launch(
-        self, attempt: Attempt, job: Job, on_staged: Callable[[], None] | None, *, uses_runner: bool
+        self, attempt: Attempt, job: Job, on_staged: Callable[[], None] | None, job_list: JobList | None
     ) -> tuple[Attempt, JobHandle]:
-        """Stage a job and give it to the target. With `uses_runner`, the runner does what it can of the file work."""
+        """Stage a job and give it to the target. The runner of a list does what it can of the file work."""
         assignment = attempt.assignment
-        job = await self._stage(attempt, self.get_spec(assignment), job, may_defer=uses_runner)
+        job = await self._stage(attempt, self.get_spec(assignment), job, may_defer=job_list is not None)
         if on_staged is not None:
             on_staged()
-        if uses_runner and job.preload is None and isinstance(host := self._files.host, LocalJobHost):
+        if job_list is not None and job.preload is None and isinstance(host := self._files.host, LocalJobHost):
             job = replace(job, collect=host.defer_collect(assignment.ref, assignment.dispatch.project))
         if job.preload is not None and isinstance(self._target, LocalTarget):
             attempt = attempt._replace(is_import_overdue=not await self._target.wait_for_imports(job))
+        if job_list is not None:
+            return attempt, await self._launcher.start_listed(assignment, job, job_list)
         if not self._enforces_lease:
             assignment.parsed_spec = None  # Thousands of jobs may be queued at the target for days.
         return attempt, await self._launcher.start(assignment, job)
@@ -258,7 +276,7 @@ class JobStarter:
         if not (spec.prefers_project_dir or spec.function or spec.secrets or dispatch.check_inputs):  # Nothing blocks.
             return build()
         async with self._build_semaphore:
-            return await asyncio.to_thread(build)
+            return await run_in_thread(build)
 
     async def _stage(
         self, attempt: Attempt, spec: JobSpec, job: Job, *, is_started: bool = True, may_defer: bool = False

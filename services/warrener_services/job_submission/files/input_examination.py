@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import fnmatch
 import glob
 import hashlib
@@ -188,6 +189,13 @@ class _Batch:
         self.activated: dict[str | None, Mapping[str, str]] = {}
         """The variables that jobs inherit, by the directory of their workflow."""
 
+    def copy_for(self, dispatch: Dispatch, files: RunFiles) -> _Batch:
+        """Return the batch for another job of a list, which shares all that is found."""
+        batch = copy.copy(self)
+        batch.dispatch = dispatch
+        batch.files = files
+        return batch
+
     @property
     def is_dry_run(self) -> bool:
         return "run" not in self.dispatch.model_fields_set
@@ -209,17 +217,20 @@ class _Batch:
 
     def look_ahead(self, host: LocalJobHost, software: Software, path: str) -> None:
         """Find a job's programs and packages, for `find_programs` and `list_packages`. This blocks."""
-        names = sorted({*software.programs, *software.interpreters})
+        names = {*software.programs, *software.interpreters}
         first_dir = software.built and f"{software.built}/bin"
-        programs = host.hash_programs_now(names, path, first_dir) if names else {}
-        self._programs[first_dir, path] = dict.fromkeys(names) | programs
+        known = self._programs.setdefault((first_dir, path), {})
+        if new := sorted(names.difference(known)):
+            known |= dict.fromkeys(new) | host.hash_programs_now(new, path, first_dir)
+        programs = {name: program for name in names if (program := known[name])}
+        with_sources = not software.is_function
         for prefix in () if software.has_own_environment else _list_prefixes(software, programs):
-            with_sources = not software.is_function
-            self._packages[prefix, with_sources] = host.list_packages_now(prefix, with_sources=with_sources)
+            if (prefix, with_sources) not in self._packages:
+                self._packages[prefix, with_sources] = host.list_packages_now(prefix, with_sources=with_sources)
 
     async def list_packages(self, host: JobHost, prefix: str, *, with_sources: bool) -> dict[str, str]:
         """Return the packages of an environment."""
-        known = self._packages.pop((prefix, with_sources), None)
+        known = self._packages.get((prefix, with_sources))
         return await host.list_packages(prefix, with_sources=with_sources) if known is None else known
 
     async def find_programs(
@@ -291,7 +302,12 @@ class InputExaminer:
             KnownInputsError: If the cache has a result for these inputs.
         """
         dispatch = assignment.dispatch
-        batch = self._start_batch(dispatch, env, report_wait)
+        shared = assignment.share("inputs", partial(self._start_batch, dispatch, env, report_wait))
+        batch = (
+            shared
+            if shared.dispatch is dispatch
+            else shared.copy_for(dispatch, self._files.open(dispatch, report_wait))
+        )
         await batch.load(dispatch.layers, [spec.code])
         selected = await run_in_thread(self._select_with_software, batch, spec, dispatch)
         resolved = await self._resolve(batch, selected, report_wait)
@@ -693,7 +709,9 @@ class InputExaminer:
         """Call `_select`, and look up a local job's software too, which saves two switches to a thread. This blocks."""
         selected = self._select(batch, spec, dispatch)
         if isinstance(host := self._files.host, LocalJobHost) and not spec.setup:
-            env = batch.activated[spec.directory] = self._files.activate_project(batch.env, spec.directory)
+            if spec.directory not in batch.activated:
+                batch.activated[spec.directory] = self._files.activate_project(batch.env, spec.directory)
+            env = batch.activated[spec.directory]
             batch.look_ahead(host, selected.software, selected.software.path or env.get("PATH", ""))
         return selected
 

@@ -48,7 +48,7 @@ from warrener.messages.files import (
 from warrener.model.ids import AttemptRef
 from warrener.model.task_states import TOUCHED_PREFIX
 from warrener.sdk.encoding import VALUE, iter_references
-from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount
+from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, JobNotStartedError
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.item_sources import (
     validate_item_name,
@@ -171,7 +171,12 @@ class JobFiles(JobStorage):
             if list_support is not None:
                 plan = plan._replace(support=await list_support(matches))
             rest = None
-            if may_defer and isinstance(self.host, LocalJobHost) and not swaps_outputs and _is_small(plan, resolved):
+            is_small = _is_small(plan, resolved)
+            if assignment.job_list is not None and not is_small:  # It is staged when it has a slot of its own.
+                raise JobNotStartedError
+            may_lack_contents = assignment.job_list is not None and (files.has_home or dispatch.code_address)
+            is_deferred = may_defer and is_small and not (swaps_outputs or (may_lack_contents and directory is None))
+            if is_deferred and isinstance(self.host, LocalJobHost):
                 rest = self.host.defer_fill(dispatch.ref, dispatch.project, plan)
             else:
                 await self._fill(dispatch, plan, files)
