@@ -21,12 +21,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from sqlalchemy import Connection
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.model.ids import RunId
+from warrener_services.control_plane.db import tables
 from warrener_services.control_plane.db.change_writer import (
     increment_change_number,
     write_to_postgresql,
@@ -65,55 +66,72 @@ from warrener_services.control_plane.db.queries.tasks import TaskDurationQueries
 from warrener_services.control_plane.db.queries.uploads import UploadQueries
 from warrener_services.control_plane.db.queries.users import ApiTokenQueries, ProjectQueries, UserQueries
 from warrener_services.control_plane.db.queries.workers import WorkerQueries
-from warrener_services.control_plane.db.tables import scheduling, targets
 
 T = TypeVar("T")
+Queries = TypeVar("Queries", bound=BaseQueries)
+
+
+class _Group(Generic[Queries]):
+    """A group of queries that a transaction creates when it first uses them. Most use only a few."""
+
+    def __init__(self, create: Callable[[Connection], Queries]) -> None:
+        self._create = create
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, tx: Transaction, owner: type) -> Queries:
+        queries = vars(tx)[self._name] = self._create(tx._connection)  # noqa: SLF001 - it is a part of that class
+        queries.visible_projects = tx._visible_projects  # noqa: SLF001
+        return queries
 
 
 class Transaction:
     """The queries and writes that are available to a function running in a transaction."""
 
+    shards = _Group(ShardLeaseQueries)
+    schedulers = _Group(SchedulerHeartbeatQueries)
+    pools = _Group(PoolQueries)
+    workers = _Group(WorkerQueries)
+    runs = _Group(RunQueries)
+    aborts = _Group(RunAbortQueries)
+    file_references = _Group(FileReferenceQueries)
+    log_sizes = _Group(LogSizeQueries)
+    uploads = _Group(UploadQueries)
+    tasks = _Group(TaskQueries)
+    graphs = _Group(RunGraphQueries)
+    maps = _Group(MapTaskQueries)
+    drivers = _Group(DriverQueries)
+    messages = _Group(InboxOutboxQueries)
+    commands = _Group(RunCommandQueries)
+    diagnostics = _Group(LogAndDeadLetterQueries)
+    retention = _Group(RunRetentionQueries)
+    run_times = _Group(TaskDurationQueries)
+    secrets = _Group(SecretQueries)
+    configuration = _Group(SettingQueries)
+    targets = _Group(lambda connection: ConfigFileQueries(connection, tables.targets))
+    scheduling = _Group(lambda connection: ConfigFileQueries(connection, tables.scheduling))
+    alerts = _Group(AlertQueries)
+    audit = _Group(AuditEventQueries)
+    notifications = _Group(NotificationQueries)
+    email_addresses = _Group(EmailAddressQueries)
+    overdue = _Group(OverdueWorkQueries)
+    monitoring = _Group(MonitoringQueries)
+    suspensions = _Group(SuspensionQueries)
+    users = _Group(UserQueries)
+    tokens = _Group(ApiTokenQueries)
+    projects = _Group(ProjectQueries)
+    sessions = _Group(SessionQueries)
+    limits = _Group(LimitQueries)
+    schedules = _Group(ScheduleQueries)
+    occurrences = _Group(ScheduleOccurrenceQueries)
+    events = _Group(EventQueries)
+
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self._visible_projects: frozenset[str] | None = None
         self.topics = set[CommitTopic]()
         """What the commit will announce in this process. `write` adds the topics of its changes."""
-        self.shards = ShardLeaseQueries(connection)
-        self.schedulers = SchedulerHeartbeatQueries(connection)
-        self.pools = PoolQueries(connection)
-        self.workers = WorkerQueries(connection)
-        self.runs = RunQueries(connection)
-        self.aborts = RunAbortQueries(connection)
-        self.file_references = FileReferenceQueries(connection)
-        self.log_sizes = LogSizeQueries(connection)
-        self.uploads = UploadQueries(connection)
-        self.tasks = TaskQueries(connection)
-        self.graphs = RunGraphQueries(connection)
-        self.maps = MapTaskQueries(connection)
-        self.drivers = DriverQueries(connection)
-        self.messages = InboxOutboxQueries(connection)
-        self.commands = RunCommandQueries(connection)
-        self.diagnostics = LogAndDeadLetterQueries(connection)
-        self.retention = RunRetentionQueries(connection)
-        self.run_times = TaskDurationQueries(connection)
-        self.secrets = SecretQueries(connection)
-        self.configuration = SettingQueries(connection)
-        self.targets = ConfigFileQueries(connection, targets)
-        self.scheduling = ConfigFileQueries(connection, scheduling)
-        self.alerts = AlertQueries(connection)
-        self.audit = AuditEventQueries(connection)
-        self.notifications = NotificationQueries(connection)
-        self.email_addresses = EmailAddressQueries(connection)
-        self.overdue = OverdueWorkQueries(connection)
-        self.monitoring = MonitoringQueries(connection)
-        self.suspensions = SuspensionQueries(connection)
-        self.users = UserQueries(connection)
-        self.tokens = ApiTokenQueries(connection)
-        self.projects = ProjectQueries(connection)
-        self.sessions = SessionQueries(connection)
-        self.limits = LimitQueries(connection)
-        self.schedules = ScheduleQueries(connection)
-        self.occurrences = ScheduleOccurrenceQueries(connection)
-        self.events = EventQueries(connection)
 
     def limit_to_projects(self, projects: frozenset[str], own_runs: OwnRuns | None = None) -> None:
         """Hide the objects of all other projects from the queries that look them up or list them for a user.
@@ -124,6 +142,7 @@ class Transaction:
 
         `own_runs` can be looked up too, but they appear in no other list or statistic than `RunQueries.list_launched`.
         """
+        self._visible_projects = projects
         for queries in vars(self).values():
             if isinstance(queries, BaseQueries):
                 queries.visible_projects = projects

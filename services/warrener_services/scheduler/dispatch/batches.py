@@ -164,8 +164,10 @@ def _send_jobs(tick: Tick, jobs: Sequence[TaskRow], task_queue: TaskQueue, batch
     """Send jobs in messages of equal priority. A worker claims those of a message together, and reports them so."""
     for _, rows in groupby(jobs, partial(_get_priority, tick)):
         dispatches = _serialize_each(tick, list(rows), claim=True)
+        # A small rest would make short lists, which cost more for each job.
+        size = math.ceil(len(dispatches) / max(1, round(len(dispatches) / batch_size)))
         for batch in split_into_batches(
-            dispatches, lambda dispatch: len(dispatch.text), max_items=batch_size, max_size=MAX_BATCH_BYTES
+            dispatches, lambda dispatch: len(dispatch.text), max_items=size, max_size=MAX_BATCH_BYTES
         ):
             _send(tick, batch, task_queue, claim=True, ttl=None)
 

@@ -8,17 +8,24 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from warrener.model.pools import PoolQueue
-from warrener.model.task_queues import get_queue_app
+from warrener.model.task_queues import get_job_queue, get_queue_app
 from warrener.model.task_states import WaitReason
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
-from warrener_services.scheduler.state.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
+from warrener_services.scheduler.state.dispatch_credit import (
+    LONG_TASK_DURATION,
+    choose_next_scheduler,
+    compute_credit,
+    divide_strict_slots,
+)
 from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
+_MIN_JOB_S = 0.015
+"""With this, each slot gets two full lists in advance."""
 _TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
 """How long a scheduler waits before it uses its turn at the unreserved slots of a task queue with a strict reserve.
 
@@ -60,7 +67,7 @@ class DispatchBudget:
         self.credit = compute_credit(
             slots=slots,
             in_flight=self._in_flight,
-            per_second=0 if self.reserves else load.per_second,
+            per_second=0 if self.reserves else self._estimate_rate(slots),
             ending_soon=load.expected_ends.count_ending_soon(tick.now, state.attempts.in_flight),
             refills_in_bulk=get_queue_app(queue.task_queue) is None,
         )
@@ -68,6 +75,14 @@ class DispatchBudget:
         self._slots = slots
         has_backlog = self._in_flight > 2 * slots and not self.reserves
         self._prefetched_priorities = dict(load.priorities) if has_backlog else None
+
+    def _estimate_rate(self, slots: int) -> float:
+        """Return how many tasks the slots complete in a second. For short jobs, the measured rate rises too slowly."""
+        load = self._load
+        is_for_jobs = self._queue.task_queue == get_job_queue(None)
+        if not (is_for_jobs and load.finished) or load.typical_s >= LONG_TASK_DURATION.total_seconds():
+            return load.per_second
+        return max(load.per_second, slots / max(load.typical_s, _MIN_JOB_S))
 
     def get_overtaking_credit(self, priority: int) -> int:
         """Return how many slots' worth of tasks of this priority may go ahead of prefetched tasks in the broker queue.

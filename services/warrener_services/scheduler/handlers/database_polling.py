@@ -25,6 +25,7 @@ from warrener_services.scheduler.handlers.submissions import expand_accepted_run
 from warrener_services.scheduler.handlers.timers import handle_due_task, recall_overbooked
 from warrener_services.scheduler.handlers.worker_failures import detect_silent_workers
 from warrener_services.scheduler.lifecycle.admission import recheck_waiting
+from warrener_services.scheduler.lifecycle.reuse.lookup import iter_looked_up
 from warrener_services.scheduler.lifecycle.sites import poll_lost_sites
 from warrener_services.scheduler.state.polling import BUSY_PERIOD, IDLE_POLL_INTERVAL, POLL_INTERVAL
 from warrener_services.scheduler.tick.tick import Tick
@@ -187,7 +188,7 @@ def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
     for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
         found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
     tick.cpu.next_phase()
-    for row in found.values():
+    for row in iter_looked_up(tick, [*found.values()], lambda row: row):
         # A postponed task is left unchanged, so it keeps its position and costs no write.
         if row.state is not TaskState.WAITING or not row.templated or tick.cpu.allows(row):
             handle_due_task(tick, row)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
+from operator import itemgetter
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -64,7 +65,7 @@ from warrener_services.scheduler.lifecycle.python import commit_state, end_histo
 from warrener_services.scheduler.lifecycle.reuse.input_helpers import apply_answers, send_input_queries
 from warrener_services.scheduler.lifecycle.reuse.input_queries import check_input_size
 from warrener_services.scheduler.lifecycle.reuse.leases import wake_followers
-from warrener_services.scheduler.lifecycle.reuse.lookup import check_cache
+from warrener_services.scheduler.lifecycle.reuse.lookup import check_cache, iter_looked_up
 from warrener_services.scheduler.lifecycle.reuse.results import store_result
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
@@ -77,7 +78,7 @@ def propagate_to_successors(tick: Tick) -> None:
     while True:
         advance_maps(tick)
         unstarted, tick.maps.unstarted_items = tick.maps.unstarted_items, []
-        for row in unstarted:
+        for row in iter_looked_up(tick, unstarted, lambda row: row):
             start_task(tick, row)
         _start_chained_maps(tick)
         frontier = tick.tasks.take_unpropagated()
@@ -103,7 +104,8 @@ def propagate_to_successors(tick: Tick) -> None:
             for row in frontier
             if row.fanout and (row.state is not TaskState.CANCELLED or row.parent is not None)
         }
-        for upstream, condition, loaded in _iter_successors(tick, finished):
+        successors = [*_iter_successors(tick, finished)]
+        for upstream, condition, loaded in iter_looked_up(tick, successors, itemgetter(2)):
             row = tick.tasks.get_current(loaded)
             need = finished[TaskRef(loaded.run, upstream)]
             if row.state is TaskState.SUCCEEDED and can_handle_failure(row, condition):

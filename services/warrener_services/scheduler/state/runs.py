@@ -14,11 +14,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from cachetools import FIFOCache
+
 from warrener.messages.submissions import SubmissionResult
 from warrener.model.ids import RunId, TaskRef
 from warrener.model.site_location import SiteLocation
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.wait_state import ExaminedInputs
+from warrener_services.control_plane.cache.cache_keys import WorkKey
 from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow
@@ -29,6 +32,7 @@ from warrener_services.control_plane.db.rows.tasks import DependencyEdge, TaskRo
 from warrener_services.control_plane.rules.run_throttle import RunThrottle
 from warrener_services.control_plane.runs.layers import DependencyGraph
 
+_MAX_WORK_KEYS = 5_000
 MAX_CACHED_RUNS = 2_000
 """The maximum number of run rows cached in memory."""
 
@@ -179,6 +183,8 @@ class UnfinishedRuns:
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     prechecks: dict[RunId, dict[int, Precheck]] = field(default_factory=dict)
     """The prechecks that no task has used yet, by task number."""
+    work_keys: FIFOCache[tuple[TaskRef, int], WorkKey] = field(default_factory=lambda: FIFOCache(_MAX_WORK_KEYS))
+    """The recent keys that depend on no other task, by the task and the hash of its spec."""
     followers: dict[str, set[TaskRef]] = field(default_factory=dict)
     """The tasks that wait for a lease which a task of this scheduler holds, by its work key."""
     overdue_drivers: set[RunId] = field(default_factory=set)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from warrener.messages.files import MAX_KNOWN_INPUTS
-from warrener.model.ids import TaskRef
+from warrener.model.ids import RunId, TaskRef
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.changes import ResultCacheChanges
 from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow, ResultUse
@@ -27,6 +27,10 @@ class TickResults:
         """The cached jobs that have just written other files than they did the last time."""
         self.likely_misses: set[TaskRef] = set()
         """The direct successors of those jobs."""
+        self.without_results: set[TaskRef] = set()
+        """The tasks that are known to have had no result in any run."""
+        self.runs_without_function: set[RunId] = set()
+        """The runs that are known to have no workflow function."""
         self._stored: dict[str, ResultCacheEntryRow | None] = {}
         self._stored_by_work: dict[str, list[ResultCacheEntryRow]] = {}
         self._changed: dict[str, ResultCacheEntryRow | None] = {}

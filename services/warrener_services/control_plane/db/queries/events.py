@@ -293,6 +293,11 @@ class EventQueries(BaseQueries):
         """Return the cache entry that a task has computed or used most recently, in any run."""
         return next(iter(self.results.read(_SELECT_LATEST_RESULT, {"task_id": task_id})), None)
 
+    def list_known_tasks(self, task_ids: Collection[str]) -> set[str]:
+        """Return those of some task IDs for which `get_latest_result` finds a result."""
+        query, bound = _build_select_known_tasks(self._dialect)
+        return {*self._connection.scalars(query, bound.bind_values(task_ids))}
+
     def get_traced_results(self, trace_ids: Collection[str]) -> dict[str | None, ResultCacheEntryRow]:
         """Return the most recently used result for each of these trace IDs that has one."""
         query, bound = _build_select_traced(self._dialect)
@@ -483,6 +488,13 @@ def _build_select_traced(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     last = select(inner.c.key).where(inner.c.trace_id == bound.table.c.trace_id)
     last = last.order_by(inner.c.used_at.desc()).limit(1).correlate(bound.table)
     return select(results).where(results.c.key.in_(select(last.scalar_subquery()).select_from(bound.table))), bound
+
+
+@lru_cache
+def _build_select_known_tasks(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
+    bound = SqlRowListParameter(dialect, {"task_id": Text()})
+    found = select(results.c.key).where(results.c.task_id == bound.table.c.task_id, results.c.output.is_not(None))
+    return select(bound.table.c.task_id).where(found.correlate(bound.table).exists()), bound
 
 
 @lru_cache

@@ -91,8 +91,12 @@ def get_result_ticket(row: TaskRow) -> str:
 
 def get_pickle_scope(tick: Tick, run: RunId) -> PickleScope:
     """Return which pickles a run may load."""
-    first = tick.tasks.find(run, 0)
-    pool = first.pool if first is not None and first.policy.is_workflow_function else ""
+    first = None if run in tick.results.runs_without_function else tick.tasks.find(run, 0)
+    pool = ""
+    if first is not None and first.policy.is_workflow_function:
+        pool = first.pool
+    elif first is not None:
+        tick.results.runs_without_function.add(run)
     return PickleScope(tick.runs.read(run).owner or "", pool)
 
 
@@ -111,14 +115,32 @@ def build_traced_work(tick: Tick, task: CachedTask, result: ResultCacheEntryRow)
     return _build_work(tick, task, get_traced_key(result))
 
 
-def render_work(tick: Tick, task: CachedTask) -> tuple[dict[str, Json], Work]:
-    """Return a task's rendered spec and its work. Raise `TaskFailedError` if a template cannot be rendered."""
-    with tick.cpu.step(task.row):
+def get_work(tick: Tick, task: CachedTask) -> Work:
+    """Return a task's work. Raise `TaskFailedError` if a template cannot be rendered."""
+    return _build_work(tick, task, get_work_key(tick, task))
+
+
+def get_work_key(tick: Tick, task: CachedTask) -> WorkKey:
+    """Return the key of a task's work, with the same errors. Its lookup and its result share one computation."""
+    row = task.row
+    known = tick.state.runs.work_keys
+    is_fixed = not (task.results or task.tickets) and row.templated and task.spec is row.spec.fields
+    if is_fixed and (key := known.get((row.ref, hash(row.spec.text)))) is not None:
+        return key
+    with tick.cpu.step(row):
         body = render_cached_spec(task.spec, task.results)
         key = compute_work_key(
-            task.spec, body, task.results, tick.runs.read(task.row.run), task.tickets, claims=tick.config.keys.claims
+            task.spec, body, task.results, tick.runs.read(row.run), task.tickets, claims=tick.config.keys.claims
         )
-    return body, _build_work(tick, task, key)
+    if is_fixed:
+        known[row.ref, hash(row.spec.text)] = key
+    return key
+
+
+def render_body(tick: Tick, task: CachedTask) -> dict[str, Json]:
+    """Return a task's rendered spec, with the same errors."""
+    with tick.cpu.step(task.row):
+        return render_cached_spec(task.spec, task.results)
 
 
 def compute_task_trace_id(tick: Tick, task: CachedTask, layers_digest: str) -> str:

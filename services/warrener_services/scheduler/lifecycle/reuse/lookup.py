@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import TypeVar
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, hash_layers, parse_task_files
@@ -28,9 +30,11 @@ from warrener_services.scheduler.lifecycle.files.preparation import provide_laye
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     compute_task_trace_id,
+    get_work,
+    get_work_key,
     is_task_forced,
     load_cached_task,
-    render_work,
+    render_body,
 )
 from warrener_services.scheduler.lifecycle.reuse.entries import find_likely_result, hash_entries, load_entries
 from warrener_services.scheduler.lifecycle.reuse.input_queries import (
@@ -41,6 +45,46 @@ from warrener_services.scheduler.lifecycle.reuse.input_queries import (
 from warrener_services.scheduler.lifecycle.reuse.leases import follow_lease, repeat_attempt
 from warrener_services.scheduler.lifecycle.reuse.results import add_trace, use_result, use_traced_result
 from warrener_services.scheduler.tick.tick import Tick
+
+T = TypeVar("T")
+
+_LOOKUP_GROUP_SIZE = 25
+
+
+def iter_looked_up(tick: Tick, items: Sequence[T], get_row: Callable[[T], TaskRow]) -> Iterator[T]:
+    """Yield some items whose tasks may be about to start. Groups of them share the reads of `check_cache`."""
+    for start in range(0, len(items), _LOOKUP_GROUP_SIZE):
+        group = items[start : start + _LOOKUP_GROUP_SIZE]
+        rows = [row for row in map(get_row, group) if _is_plain_item(row)] if len(group) > 1 else []
+        if len(rows) > 1 and tick.cpu.allows(rows[0]):
+            _look_up_together(tick, [row for row in rows if row.run == rows[0].run])
+        yield from group
+
+
+def _is_plain_item(row: TaskRow) -> bool:
+    """Return whether a task is a waiting item of a cached map, whose key depends on nothing but its spec."""
+    if row.parent is None or row.state is not TaskState.WAITING or not row.templated or row.unmet_needs > 1:
+        return False
+    spec = row.spec
+    if spec.cache is None or spec.when is not None or spec.gathers_files or spec.awaits:
+        return False
+    return not (spec.fields["task_numbers"] or spec.fields["data"]["cache"].get("after"))
+
+
+def _look_up_together(tick: Tick, rows: Sequence[TaskRow]) -> None:
+    """Find the tasks that have never had a result, and read the entries for their keys. The others may have traces."""
+    run = tick.runs.read(rows[0].run)
+    task_ids = [compute_task_id(row.spec.fields, run) for row in rows]
+    known = tick.tx.events.list_known_tasks(task_ids)
+    work_keys = []
+    for row, task_id in zip(rows, task_ids, strict=True):
+        if task_id not in known:
+            tick.results.without_results.add(row.ref)
+            if not tick.cpu.allows(row):
+                break
+            with suppress(TaskFailedError):  # The task reports the error when it starts.
+                work_keys.append(get_work_key(tick, CachedTask(row, row.spec.fields, {}, {})).digest)
+    tick.results.preload_work(work_keys)
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
@@ -65,7 +109,8 @@ def _check_without_rendering(tick: Tick, task: CachedTask) -> bool:
     """Use a job's precheck, or else ask whether the trace of its last result holds. Return whether it must go on."""
     row = task.row
     precheck = tick.state.runs.prechecks.get(row.run, {}).pop(row.n, None)
-    is_promising = row.ref not in tick.results.likely_misses and not is_task_forced(tick, row, task.spec)
+    is_unlikely = row.ref in tick.results.likely_misses or row.ref in tick.results.without_results
+    is_promising = not is_unlikely and not is_task_forced(tick, row, task.spec)
     if row.wait_state.inputs is not None or not (precheck or (is_promising and may_have_trace(task.spec))):
         return True
     if (layers := provide_layers(tick, row)) is None:
@@ -87,7 +132,7 @@ def _check_rendered(tick: Tick, task: CachedTask) -> bool:
     """Do what `resolve` decides for a task, and return whether it should be dispatched."""
     row = task.row
     inputs = row.wait_state.inputs
-    body, work = render_work(tick, task)
+    work = get_work(tick, task)
     key = _get_whole_key(work, inputs)
     entries = load_entries(tick, row, work.key.digest, key)
     resolution = resolve(work, inputs, entries, row.wait_state.first_lookup_at or tick.now)
@@ -99,9 +144,11 @@ def _check_rendered(tick: Tick, task: CachedTask) -> bool:
         case Follow(lease):
             follow_lease(tick, row, lease)
         case Examine():
-            request_input_digests(tick, row, body, expected=find_likely_result(tick, work, resolution))
+            expected = find_likely_result(tick, work, resolution)
+            request_input_digests(tick, row, render_body(tick, task), expected=expected)
         case Execute(reason):
-            previous = None if reason else tick.tx.events.get_latest_result(work.key.task_id)
+            is_new = reason or row.ref in tick.results.without_results
+            previous = None if is_new else tick.tx.events.get_latest_result(work.key.task_id)
             miss = CacheMiss(work.key.digest, key, work.key.has_inputs, hash_entries(entries))
             tick.update_wait_state(row, miss=miss, inputs=None)  # The inputs may change before another try.
             row.cache_miss = reason or explain_miss(work.key, inputs, previous)

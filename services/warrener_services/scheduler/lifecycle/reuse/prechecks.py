@@ -24,9 +24,10 @@ from warrener_services.scheduler.lifecycle.files.layers import list_layers
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     compute_task_trace_id,
+    get_work,
     is_task_forced,
     load_cached_task,
-    render_work,
+    render_body,
 )
 from warrener_services.scheduler.lifecycle.reuse.entries import find_likely_result
 from warrener_services.scheduler.lifecycle.reuse.input_queries import (
@@ -106,7 +107,8 @@ def _precheck(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQ
     trace_id = compute_task_trace_id(tick, task, hash_layers(layers))
     if may_have_trace(task.spec) and (queries := list_trace_queries(tick, [(task, trace_id)])):
         return queries[0]
-    body, work = render_work(tick, task)
+    work = get_work(tick, task)
+    body = render_body(tick, task)
     result = find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
     if result is not None:
         tick.state.runs.prechecks.setdefault(row.run, {})[row.n] = Precheck(trace_id, result.key, is_traced=False)

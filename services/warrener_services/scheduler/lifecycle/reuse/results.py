@@ -28,8 +28,8 @@ from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     build_traced_work,
     compute_task_trace_id,
+    get_work,
     load_cached_task,
-    render_work,
 )
 from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
 from warrener_services.scheduler.state.runs import Precheck
@@ -84,7 +84,7 @@ def store_result(tick: Tick, row: TaskRow) -> None:
         return
     with suppress(TaskFailedError):
         task = load_cached_task(tick, row, get_unresolved_spec(row))
-        _, work = render_work(tick, task)
+        work = get_work(tick, task)
         if work.key.digest == state.miss.work_key:  # With `join: any`, a dependency may have finished meanwhile.
             _save_result(tick, task, work, state.inputs)
             _compare_with_previous(tick, row, work, state.inputs if state.miss.key is None else None)
