@@ -2,7 +2,7 @@
 
     <site>/work/<attempt>/files/      the job's private directory, which is nested further for each `../` in its inputs
     <site>/work/<attempt>/support/    what a Python function needs besides its inputs, such as its arguments
-    <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
+    <site>/work/<attempt>/support/inputs   the paths of its inputs, if any, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/results/failure/   the large values of the exception that it raises
     <site>/work/<attempt>/.git        inside a Git repository, ends the upward search for it and for its ignore files
@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.files.digests import DigestCache, get_stamp, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
 from warrener.files.disk_space import release_space, require_ample_space, reserve_space
@@ -94,6 +95,7 @@ class WorkspacePlan(NamedTuple):
         stores_manifests: Whether `collect` also stores the manifests, because the host's store is the run's own.
         job: A file name that is the same in every run for a job with this command, variables and inputs.
         places: The real target of each symbolic link in `project_dir` through which the job writes an output.
+        lists_inputs: Whether `support/inputs` has the paths of the inputs, if there are any.
     """
 
     inputs: Sequence[Entry] = ()
@@ -109,6 +111,7 @@ class WorkspacePlan(NamedTuple):
     stores_manifests: bool = False
     job: str = ""
     places: dict[str, str] = {}  # noqa: RUF012 - it is never modified
+    lists_inputs: bool = False
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -281,8 +284,9 @@ class Workspace:
         make_room(self._site, 2 * sum(entry.size_bytes for entry in copied))
         with reserve_space(self._path, copied, self._store) if reserves_space else require_ample_space(self._path):
             missing = self._place(inner, "files", nesting, placed)
-            missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}))
-        if plan.support:
+            missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {})) if plan.support else set()
+        if plan.lists_inputs and plan.inputs:
+            _create_directories(f"{self._path}/support")
             write_new_file(f"{self._path}/support/inputs", json.dumps([entry.path for entry in plan.inputs]).encode())
         outputs = PathPatterns(plan.outputs)
         for entry in plan.inputs:
@@ -309,8 +313,11 @@ class Workspace:
         Git itself stops before this file, at the job's `GIT_CEILING_DIRECTORIES`. But libraries, ripgrep and ruff
         ignore that variable, and some programs remove it. Outside a repository, the file would only suggest one.
         """
-        parents = iter_parents(self._real_dir)
-        if any(os.access(f"{parent}/.git", os.F_OK) for parent in (*parents, "")):
+
+        def find_repository() -> bool:
+            return any(os.access(f"{parent}/.git", os.F_OK) for parent in (*iter_parents(self._real_dir), ""))
+
+        if share("repository", find_repository):
             write_new_file(f"{self._path}/.git", b"gitdir: no-repository\n")
 
     def _select_linked(self, inputs: Sequence[Entry], plan: WorkspacePlan) -> set[Entry]:
@@ -515,7 +522,9 @@ class Workspace:
 
     @cached_property
     def _real_dir(self) -> str:
-        return os.path.realpath(self._path)
+        parent, _, name = self._path.rpartition("/")
+        path = f"{share(('real path', parent), partial(os.path.realpath, parent))}/{name}"
+        return os.path.realpath(path) if os.path.islink(path) else path
 
     def _get_job_dir(self, plan: WorkspacePlan) -> str:
         path = f"{self._real_dir}/files/{_get_nesting(entry.path for entry in plan.inputs)}"[:-1]

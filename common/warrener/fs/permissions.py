@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple
 
+from warrener.core.shared_lookups import share
 from warrener.core.system import process_settings
 from warrener.core.system.files import get_new_file_group
 
@@ -85,9 +86,8 @@ def apply_permissions(descriptor: int, mode: int, parent_fd: int) -> None:
         return
     with suppress(OSError):  # This process may not be in the group.
         os.fchown(descriptor, -1, get_group(os.fstat(parent_fd)))
-    if (
-        permissions.umask != process_settings.get_umask()
-    ):  # Otherwise the mode is right, even if a default ACL has chosen it.
+    # Otherwise the mode is right, even if a default ACL has chosen it.
+    if permissions.umask != share("umask", process_settings.get_umask):
         with suppress(OSError):  # Some file systems have no permissions.
             os.fchmod(descriptor, os.fstat(descriptor).st_mode & stat.S_ISGID | mode & ~permissions.umask)
 

@@ -31,6 +31,8 @@ from warrener.model.task_kinds import TaskKind
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct dispatch may start without a claim."""
+MAX_LIST_SIZE = 16
+"""How many short jobs of one message a worker runs one after another in one slot."""
 MAX_SECRETS_BYTES = 128 * 1024
 """All encrypted secrets of a project must fit into one dispatch. Each has more than 32 bytes in the database."""
 _EncryptedSecret = Annotated[str, Field(max_length=MAX_SECRETS_BYTES)]

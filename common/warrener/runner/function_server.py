@@ -132,6 +132,7 @@ class _Server:
         JobRunner.run_in_place = staticmethod(self._run_job)
         os.chdir("/")
         set_process_title(os.fsencode(f"fork-server {title}"))
+        _load_hash_libraries()
         freeze_process()
         notify_worker(worker.fileno(), READY)
         fork_server.serve(worker, idle_timeout_s, self._is_current, {IMPORT: self._serve_run})
@@ -241,6 +242,14 @@ class _Server:
             for name in [name for name, module in sys.modules.items() if name != "__main__" and is_user_module(module)]:
                 del sys.modules[name]
             gc.unfreeze()
+
+
+def _load_hash_libraries() -> None:
+    """Do what is slow only the first time that a job seeds its random generators."""
+    import hashlib
+    import random
+
+    random.Random(hashlib.sha256().digest())  # noqa: S311
 
 
 def _list_new_modules(known: set[str]) -> list[Any]:

@@ -49,6 +49,7 @@ from warrener.runner.processes import (
     execute,
     find_program,
     get_process_group,
+    list_different_settings,
     report_start_error,
     select_signal_receivers,
     send_signal,
@@ -140,7 +141,7 @@ class JobRunner:
         # The file that notifies the worker that the job has finished.
         self._event_file = spec["end_event_file"][0] if "end_event_file" in spec else None
         self._max_file_bytes = int(spec.get("max_file_bytes", [b"0"])[0])
-        self._process_settings = [setting.decode() for setting in spec.get("process_setting", [])]
+        self._process_settings = list_different_settings([one.decode() for one in spec.get("process_setting", [])])
         self._marker = int(spec["process_marker"][0])
         self._wakeup = wakeup
         self._poll = select.poll()

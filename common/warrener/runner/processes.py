@@ -13,6 +13,7 @@ from warrener.core.system.supervision import set_subreaper
 IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, signal.SIGHUP, signal.SIGINT)
 RECEIVED_SIGNALS: set[int] = set()
+_own_settings: set[str] = set()
 KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for it must be limited.
 SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
@@ -89,6 +90,13 @@ def _list_candidates(name: bytes, env: dict[bytes, bytes]) -> list[bytes]:
     return [directory + b"/" + name if directory else name for directory in directories]
 
 
+def list_different_settings(settings: list[str]) -> list[str]:
+    """Return those of a command's `settings` that it would not inherit. A runner whose own have changed exits."""
+    if settings and not _own_settings:
+        _own_settings.update(read_process_settings())
+    return [setting for setting in settings if setting not in _own_settings]
+
+
 def spawn(
     argv: list[bytes], env: dict[bytes, bytes], directory: bytes, streams: tuple[int, int], settings: list[str]
 ) -> int:
@@ -100,7 +108,7 @@ def spawn(
     """
     import subprocess
 
-    different = dict(setting.split("=") for setting in {*settings}.difference(read_process_settings()))
+    different = dict(setting.split("=") for setting in settings)
     umask = int(different.pop("umask", -1))
     own_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = tuple(map(int, different.pop("RLIMIT_NOFILE").split(","))) if "RLIMIT_NOFILE" in different else own_files

@@ -19,6 +19,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.core.shell_and_paths import find_program, remove_shell_fallback
 from warrener.core.system.files import sync_filesystem
 from warrener.core.system.host import BOOT_ID
@@ -86,7 +87,7 @@ def _select_argv(job: Job) -> Sequence[str]:
     if argv is job.argv:
         return argv
     path = job.secrets.get("PATH", job.env.get("PATH", ""))
-    return argv if find_program("bash", path).startswith("/") else job.argv
+    return argv if share(("bash", path), partial(find_program, "bash", path)).startswith("/") else job.argv
 
 
 def encode_variables(variables: Mapping[str, str]) -> list[bytes]:

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from warrener.model.ids import AttemptRef
 from warrener.targets.base import Job, JobHandle
 from warrener.targets.runner_pool import RunnerPool
 
-T = TypeVar("T")
-
-MAX_LIST_SIZE = 16
 _MAX_GATHERING_S = 0.1
 """How long the first job that is ready waits for the others. One that takes longer has large inputs, or is stuck."""
 
@@ -38,6 +35,7 @@ class JobList:
         on_idle: Is called if the runner has finished the list, so that none of the jobs is running or can start.
 
     Attributes:
+        lookups: What the attempts share while they are prepared. See `warrener.core.shared_lookups`.
         on_close: Stops the runner from starting further jobs.
     """
 
@@ -46,18 +44,11 @@ class JobList:
         self.on_idle = on_idle
         self.on_close: Callable[[], None] = lambda: None
         self.is_closed = False
-        self._shared: dict[Hashable, Any] = {}
+        self.lookups: dict[Hashable, Any] = {}
         self._accounted: set[AttemptRef] = set()
         self._members: list[ListMember] = []
         self._is_complete = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
-
-    def share(self, key: Hashable, find: Callable[[], T]) -> T:
-        """Return what is equal for the jobs, and find it only once. Any thread may call this."""
-        if key not in self._shared:
-            self._shared[key] = find()
-        found: T = self._shared[key]
-        return found
 
     def join(self, member: ListMember, run: Callable[[list[ListMember]], Coroutine[Any, Any, None]]) -> None:
         """Add a job, unless it is too late. `run` is called once, with all that have joined in time."""
@@ -87,7 +78,6 @@ class JobList:
                 timer = asyncio.get_running_loop().call_later(_MAX_GATHERING_S, self._is_complete.set)
                 await self._is_complete.wait()
                 timer.cancel()
-            self._shared.clear()
             if not self.is_closed:
                 await run(self._members)
         except Exception as error:  # noqa: BLE001 - each attempt reports it

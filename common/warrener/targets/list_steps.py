@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from warrener.core.shared_lookups import sharing_lookups
 from warrener.files.directory_store import sync_together
 from warrener.fs.cancellation import call_within
 
@@ -22,6 +23,10 @@ class ListSteps(NamedTuple):
     collects: Sequence[Callable[[], object] | None]
 
     def stage(self) -> list[int]:
+        with sharing_lookups({}):
+            return self._stage()
+
+    def _stage(self) -> list[int]:
         staged = []
         until_s = time.monotonic() + _MAX_STAGING_S
         for number, stage in enumerate(self.stages):
@@ -36,7 +41,7 @@ class ListSteps(NamedTuple):
         collected = {}
         until_s = time.monotonic() + _MAX_COLLECTING_S
         try:
-            with sync_together():
+            with sharing_lookups({}), sync_together():
                 for number in numbers:
                     if text := _call_for_json(self.collects[number], until_s):
                         collected[number] = text

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable
+from contextvars import copy_context
+from functools import partial
 
 from warrener.fs.threads import ThreadBatcher
-from warrener.targets.job_lists import MAX_LIST_SIZE, JobList
+from warrener.messages.dispatches import MAX_LIST_SIZE
+from warrener.targets.job_lists import JobList
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 from warrener.worker.slots import SlotAllocator
 
@@ -33,7 +36,8 @@ class AttemptList:
         self.jobs = JobList(size, self._release)
         self.threads = ThreadBatcher()
         self.unfinished = size
-        self._release_slot: Callable[[], None] | None = release_slot
+        # The attempts that get the slot must not inherit the context of those in this list.
+        self._release_slot: Callable[[], None] | None = partial(copy_context().run, release_slot)
 
     def finish_one(self) -> None:
         """Note that an attempt has been finished or returned."""

@@ -537,7 +537,12 @@ class AttemptManager:
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
         log_chunks = self._log_sender.finish(attempt)
         self._spooled_reports.add(
-            report, attempt.assignment.instance_id, attempt.result.size_bytes, log_chunks, hold_s=hold_s
+            report,
+            attempt.assignment.instance_id,
+            attempt.result.size_bytes,
+            log_chunks,
+            hold_s=hold_s,
+            is_repeatable=attempt.dispatch.on_lost == "retry",
         )
 
     # ── Direct calls ──

@@ -49,7 +49,6 @@ from warrener.sdk.values.secret_arguments import Revealed, has_secrets, reveal
 from warrener.targets.job_lists import JobList
 
 S = TypeVar("S", bound=BaseModel)
-T = TypeVar("T")
 
 
 class LogWriter(Protocol):
@@ -137,10 +136,6 @@ class AssignedAttempt:
     @property
     def ref(self) -> AttemptRef:
         return self.dispatch.ref
-
-    def share(self, name: str, find: Callable[[], T]) -> T:
-        """Return something that is equal for the attempts of a list, and find it only once."""
-        return find() if self.job_list is None else self.job_list.share(name, find)
 
     def leave_list(self) -> None:
         """Keep the other jobs of the attempt's list from waiting for this one."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shared_lookups import sharing_lookups
 from warrener.files.requests import FileRequestHandler
 from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
@@ -159,7 +160,8 @@ class JobExecutor:
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         try:
-            launched = await self._starter.start(assignment)
+            with sharing_lookups({} if assignment.job_list is None else assignment.job_list.lookups):
+                launched = await self._starter.start(assignment)
         except TaskFailedError:
             if assignment.ref not in self._launcher.handles:
                 await await_uninterrupted(self._files.restore_old_outputs(assignment.ref, assignment))

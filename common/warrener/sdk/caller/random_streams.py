@@ -18,11 +18,15 @@ from typing import Any
 from warrener.sdk.introspection.user_modules import is_user_module
 
 _GENERATOR_CLASSES = (("random", "Random"), ("numpy.random", "RandomState"), ("numpy.random", "Generator"))
+_GENERATOR_NAMES = frozenset(name for _, name in _GENERATOR_CLASSES)
 
 
 def is_generator(value: object) -> bool:
     """Return whether a value is a random number generator of the standard library or of NumPy."""
-    return any(type(value) is getattr(sys.modules.get(module), name, None) for module, name in _GENERATOR_CLASSES)
+    kind = type(value)
+    if kind.__name__ not in _GENERATOR_NAMES:
+        return False
+    return any(kind is getattr(sys.modules.get(module), name, None) for module, name in _GENERATOR_CLASSES)
 
 
 def list_library_generators(modules: Iterable[Any]) -> list[Any]:

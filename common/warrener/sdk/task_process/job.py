@@ -109,6 +109,7 @@ class FunctionCall:
         self._argument_paths: list[str] = []
         self._list_changed_arguments: Callable[[], list[Any]] = list
         self._variables: VariableWatcher | None = None
+        self._callers_imports: ImportValues | None = None
         self.notebook_classes: dict[str, Any] = {}
         self.shared_generators: list[Any] = []
         """The random generators of libraries that other calls have too, because they continue from the same import."""
@@ -131,7 +132,7 @@ class FunctionCall:
 
     def _declare_files(self) -> None:
         request = self._request
-        with unwatched(), open(os.path.join(request["support"], "inputs"), "rb") as file:
+        with unwatched(), suppress(FileNotFoundError), open(os.path.join(request["support"], "inputs"), "rb") as file:
             self._inputs = json.load(file)
         self._watcher.declare(
             [*request["inputs"], *request["outputs"]], [*self._inputs, *self.sources.origins.values()]
@@ -158,7 +159,7 @@ class FunctionCall:
         imports = ImportValues(imports_dir) if imports_dir else None
         self.take_constants_from(imports)
         self._guard_imports(refuse)
-        self.load_function()
+        function = self.load_function()
         self._directory_after_import = os.getcwd()
         if self._effects.has_import_effects:
             return "changed files or a started program"
@@ -166,6 +167,7 @@ class FunctionCall:
             watcher = self._variables = VariableWatcher()
             read = {*self.decode_hidden_argument(VARIABLES_ARGUMENT), *(imports.digests if imports else ())}
             watcher.hash_imported(read, self._directory_after_import)
+            watcher.watch_namespaces(function)
             self._finder.on_import = lambda _: watcher.own.clear()  # Another module may change these variables.
         return ""
 
@@ -356,6 +358,8 @@ class FunctionCall:
 
     def _check_given_files(self, given: dict[str, str]) -> None:
         """Raise `UndeclaredFileError` if the function has written to its copy of a file from a private directory."""
+        if not os.access(self._arguments, os.F_OK):
+            return
         directory = os.path.realpath(self._arguments)
         for name in list_written_files(directory, given):
             if not any(is_inside(os.path.join(directory, name), path) for path in self._returned):
@@ -424,7 +428,8 @@ class FunctionCall:
             return None
         from warrener.sdk.caller.state import ImportValues
 
-        return ImportValues(directory)
+        self._callers_imports = self._callers_imports or ImportValues(directory)
+        return self._callers_imports
 
     def _read_command_line(self) -> list[str]:
         if not os.path.exists(path := os.path.join(self._code, COMMAND_LINE_FILE)):

@@ -1,6 +1,7 @@
 """Sends the reports of finished attempts to the schedulers.
 
-The report of a claimed attempt is written to the spool, and is then resent until its receipt arrives.
+The report of a claimed attempt is written to the spool, and is then resent until its receipt arrives. A job that may
+be repeated has records of its own until then, so its report is sent first, and spooled only if the receipt is late.
 
 Reports of direct calls are not spooled. A single report is sent immediately, and concurrent reports share a message.
 While the maximum number of messages is in flight, the next batches grow. A dispatch message is acknowledged only when
@@ -152,6 +153,7 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
     return attempt.result.to_report(attempt.ref, attempt.assignment.token)
 
 
+_MAX_UNSPOOLED_S = 0.5
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
@@ -169,6 +171,9 @@ class _PendingReport:
     """When to send the report next, on the event loop's clock."""
     log_chunks: Sequence[LogChunk] = ()
     """The log chunks that must be sent before the report."""
+    is_sent_first: bool = False
+    is_spooled: bool = True
+    """Whether the spool may have it."""
 
 
 class SpooledReportSender:
@@ -190,7 +195,9 @@ class SpooledReportSender:
         self._due_count = 0
         """How many of the unwritten reports wait no longer for others."""
         self._hold: asyncio.TimerHandle | None = None
-        self._acknowledged: list[AttemptRef] = []
+        self._late_at: asyncio.TimerHandle | None = None
+        self._are_receipts_late = False
+        self._acknowledged: list[_PendingReport] = []
         self._cleaning_up: set[AttemptRef] = set()
         """The attempts whose files are being removed."""
         self._cleanup_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CLEANUPS)
@@ -228,16 +235,20 @@ class SpooledReportSender:
         log_chunks: Sequence[LogChunk],
         *,
         hold_s: float = 0.0,
+        is_repeatable: bool = False,
     ) -> None:
         """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
 
         `instance_id` identifies the worker process to which the attempt was granted. The report waits up to `hold_s`
-        for the next ones, so that they share a sync, a message and the scheduler's commit.
+        for the next ones, so that they share a sync, a message and the scheduler's commit. `is_repeatable` says that
+        the task may run again if the attempt is lost.
         """
         spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
         )
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
+        entry.is_sent_first = is_repeatable and self._keeps_files
+        entry.is_spooled = not entry.is_sent_first
         self._entries[report.ref] = entry
         self._unwritten.append(entry)
         self._progress_made.clear()
@@ -250,7 +261,21 @@ class SpooledReportSender:
         if self._hold is not None:
             self._hold.cancel()
             self._hold = None
+        later = [entry for entry in self._unwritten if not entry.is_sent_first]
+        if len(later) < len(self._unwritten):
+            self._unwritten = later
+            self._send_needed.set()
+            self._late_at = self._late_at or asyncio.get_running_loop().call_later(_MAX_UNSPOOLED_S, self._spool_sent)
         self._due_count = len(self._unwritten)
+        if self._due_count:
+            self._write_needed.set()
+
+    def _spool_sent(self) -> None:
+        """Have the reports spooled that were sent first, and still have no receipt."""
+        if self._late_at is not None:
+            self._late_at.cancel()
+            self._late_at = None
+        self._are_receipts_late = True
         self._write_needed.set()
 
     def handle_receipt(self, ref: AttemptRef) -> None:
@@ -258,9 +283,9 @@ class SpooledReportSender:
 
         The acknowledgement means that the report has been committed or will never be applied.
         """
-        if self._entries.pop(ref, None) is not None:
+        if (entry := self._entries.pop(ref, None)) is not None:
             crash_point("worker.receipt-received")
-            self._acknowledged.append(ref)
+            self._acknowledged.append(entry)
             self._write_needed.set()
 
     def resend_all(self) -> None:
@@ -275,8 +300,11 @@ class SpooledReportSender:
 
         This also waits until the files of the acknowledged attempts have been removed.
         """
+        self._end_hold()
+        self._spool_sent()
         while (
             self._unwritten
+            or self._are_receipts_late
             or self._acknowledged
             or self._cleaning_up
             or any(entry.tries == 0 for entry in self._entries.values())
@@ -303,6 +331,7 @@ class SpooledReportSender:
                 await self._write_needed.wait()
                 self._write_needed.clear()
                 await self._write_new()
+                await self._write_late()
                 deleted = await self._delete_acknowledged()
                 for ref in deleted if self._keeps_files else ():
                     self._cleaning_up.add(ref)
@@ -312,26 +341,39 @@ class SpooledReportSender:
         fresh = self._unwritten[: self._due_count]
         if not fresh:
             return
-        try:
-            await self._spool.put([entry.spooled for entry in fresh])
-        except OSError as error:
-            # Send the reports from memory anyway. They are lost only if the worker crashes before the receipt.
-            log.error(
-                "cannot write to the spool, sending reports without saving them", count=len(fresh), error=str(error)
-            )
-        crash_point("worker.spooled")
+        await self._put(fresh)
         del self._unwritten[: len(fresh)]
         self._due_count -= len(fresh)
         for entry in fresh:
             entry.due_s = asyncio.get_running_loop().time()
         self._send_needed.set()
 
+    async def _write_late(self) -> None:
+        while self._are_receipts_late:
+            if late := [entry for entry in self._entries.values() if not entry.is_spooled]:
+                await self._put(late)
+            else:
+                self._are_receipts_late = False
+
+    async def _put(self, entries: Sequence[_PendingReport]) -> None:
+        for entry in entries:
+            entry.is_spooled = True
+        try:
+            await self._spool.put([entry.spooled for entry in entries])
+        except OSError as error:
+            # Send the reports from memory anyway. They are lost only if the worker crashes before the receipt.
+            log.error(
+                "cannot write to the spool, sending reports without saving them", count=len(entries), error=str(error)
+            )
+        crash_point("worker.spooled")
+
     async def _delete_acknowledged(self) -> Sequence[AttemptRef]:
-        done, self._acknowledged = self._acknowledged, []
-        if not done:
+        entries, self._acknowledged = self._acknowledged, []
+        done = [entry.spooled.ref for entry in entries]
+        if not (spooled := [entry.spooled.ref for entry in entries if entry.is_spooled]):
             return done
         try:
-            await self._spool.delete(done)
+            await self._spool.delete(spooled)
         except OSError as error:
             log.error("cannot remove from the spool; these reports will be sent again", error=str(error))
         crash_point("worker.unspooled")

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.system.host import get_uptime_s
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, Manifest, overlay
@@ -53,6 +54,7 @@ _REPLAY_NOTES: Mapping[ReplayReason, str] = {
 _LOG_POLL_INTERVAL_S = 0.2
 _MAX_LOG_POLL_INTERVAL_S = 5.0
 """The polls for the output of a turn slow down to this interval as the turn goes on."""
+_LEASE_REUSE_S = 1.0
 _EXIT_TIMEOUT_S = 2.0
 _MAX_MESSAGE_BYTES = 256 * 1024 * 1024
 
@@ -99,6 +101,10 @@ class _Process:
         """The files of the values that it has stored or has got from its caller, by digest."""
         self.lease_lock = asyncio.Lock()
         """Keeps a late extension of a turn's lease from overwriting what applies after the turn."""
+        self.lease_until_s = math.inf
+        """The lease that it has got last."""
+        self.lifting: asyncio.TimerHandle | None = None
+        """Lifts its lease, unless another turn comes first."""
         self.pipes = ExitStack()
         self._descriptors = list[int]()
         self._buffer = bytearray()
@@ -155,7 +161,7 @@ class DriverProcesses:
         self._functions = functions
         self._idle: dict[TaskRef, _Process] = {}
         self._active: dict[AttemptRef, _Process] = {}
-        self._removals: set[asyncio.Task[None]] = set()
+        self._background: set[asyncio.Task[None]] = set()
 
     async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
         """Execute one turn, and return its `TurnReport`."""
@@ -163,6 +169,8 @@ class DriverProcesses:
         if process.assignment is not None and process.started.exit.done():
             self._discard(process)
             process = _Process()
+        if process.lifting is not None:
+            process.lifting.cancel()
         process.latest_turn = assignment.ref
         self._active[assignment.ref] = process
         is_kept = False
@@ -176,7 +184,7 @@ class DriverProcesses:
                 report = await self._run_turn(assignment, process, page)
             del self._active[assignment.ref]
             if report["is_kept"]:
-                await self._set_lease(process, math.inf)
+                self._lift_lease_soon(process)
                 is_kept = True
             return report
         finally:
@@ -191,10 +199,24 @@ class DriverProcesses:
         if (process := self._active.get(assignment.ref)) is not None:
             await self._set_lease(process, assignment.lease_until_s or math.inf)
 
+    def _lift_lease_soon(self, process: _Process) -> None:
+        """Let a process wait for its next turn without a lease. Turns in quick succession share one lease instead."""
+
+        def lift() -> None:
+            process.lease_until_s = math.inf
+            self._track(self._write_lease(process))
+
+        delay_s = min(_LEASE_REUSE_S, (process.lease_until_s - get_uptime_s()) / 4)
+        process.lifting = asyncio.get_running_loop().call_later(delay_s, lift)
+
     async def _set_lease(self, process: _Process, until_s: float) -> None:
+        process.lease_until_s = until_s
+        await self._write_lease(process)
+
+    async def _write_lease(self, process: _Process) -> None:
         if process.assignment is not None:
             async with process.lease_lock:
-                await self._jobs.extend_lease(process.started.handle, until_s)
+                await self._jobs.extend_lease(process.started.handle, process.lease_until_s)
 
     def has_run(self, run: RunId) -> bool:
         """Return whether one of the processes belongs to a run."""
@@ -214,8 +236,8 @@ class DriverProcesses:
         """End all idle processes."""
         while self._idle:
             self._discard(self._idle.popitem()[1])
-        if self._removals:
-            await asyncio.wait(self._removals)
+        if self._background:
+            await asyncio.wait(self._background)
 
     def _keep(self, task: TaskRef, process: _Process) -> None:
         if task in self._idle:  # The scheduler has replaced an attempt that was still running here.
@@ -224,10 +246,15 @@ class DriverProcesses:
 
     def _discard(self, process: _Process) -> None:
         process.pipes.close()
+        if process.lifting is not None:
+            process.lifting.cancel()
         if process.assignment is not None:
-            removal = asyncio.ensure_future(self._jobs.remove(process.assignment.ref))
-            self._removals.add(removal)
-            removal.add_done_callback(self._removals.discard)
+            self._track(self._jobs.remove(process.assignment.ref))
+
+    def _track(self, work: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
 
     async def _run_turn(self, assignment: AssignedAttempt, process: _Process, page: HistoryPage) -> dict[str, Json]:
         files = self._files.open(assignment.dispatch, assignment.report_wait)
@@ -243,7 +270,9 @@ class DriverProcesses:
             process.started = await self._jobs.start(assignment, partial(process.create_pipes, directory))
             process.log = JobLogFollower(process.started.reader, assignment, process.started.redactor)
             process.assignment = assignment
-        await self.extend_lease(assignment)
+        until_s = assignment.lease_until_s or math.inf
+        if not get_uptime_s() + assignment.dispatch.lease_s / 2 < process.lease_until_s <= until_s < math.inf:
+            await self.extend_lease(assignment)
         assignment.is_suspendable = process.assignment.is_suspendable
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)

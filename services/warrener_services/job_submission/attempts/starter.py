@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.fs.threads import run_in_thread
 from warrener.messages.state_keys import decrypt_keys
 from warrener.model.ids import AttemptRef
@@ -173,7 +174,7 @@ class JobStarter:
         attempt = self.choose(assignment, self.get_spec(assignment))
         inherited = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
         activate = partial(self._files.activate_project, inherited, attempt.spec.directory)
-        inherited = assignment.share("variables", activate)
+        inherited = share(("variables", attempt.spec.directory), activate)
         if isinstance(self._target, EnvironmentProvidingTarget):
             inherited = self._inherited_env.select_overrides(inherited)
         job = await self._build(attempt, self.get_spec(assignment), attempt.isolation.select_env(inherited))

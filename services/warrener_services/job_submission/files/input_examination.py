@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.system.host import get_host_name
 from warrener.files.base import AbsoluteInputs, JobHost, MissingContentError, Program, UploadedFiles, WaitReporter
@@ -302,7 +303,8 @@ class InputExaminer:
             KnownInputsError: If the cache has a result for these inputs.
         """
         dispatch = assignment.dispatch
-        shared = assignment.share("inputs", partial(self._start_batch, dispatch, env, report_wait))
+        start = partial(self._start_batch, dispatch, env, report_wait)
+        shared = start() if assignment.job_list is None else share("inputs", start)
         batch = (
             shared
             if shared.dispatch is dispatch

@@ -236,6 +236,7 @@ class JobFiles(JobStorage):
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
             places=places,
+            lists_inputs=spec.function is not None,
             stores_manifests=stores_manifests,
             job=compute_job_key(dispatch, resolved.digest) if spec.outputs and selected.project_dir is None else "",
             writable=[]

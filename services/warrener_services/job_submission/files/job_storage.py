@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cachetools import LRUCache
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.files.base import JobHost, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import RunFiles, SiteFiles
@@ -80,7 +82,8 @@ class JobStorage:
             return None
         try:
             if self.host.is_local and self.sandbox is None:
-                return self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+                resolve = partial(self.access.resolve_workflow_directory, spec.directory, spec.directory_inode)
+                return share(("project", spec.directory, spec.directory_inode), resolve)
             problem = "it runs in a sandbox" if self.sandbox else f"its target {self.host.name} has its own file system"
         except TaskFailedError as error:
             problem = str(error)

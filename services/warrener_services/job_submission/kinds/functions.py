@@ -17,7 +17,7 @@ import os
 import secrets
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from importlib import resources
 from importlib.machinery import SourceFileLoader
 from importlib.util import MAGIC_NUMBER, source_hash
@@ -28,6 +28,7 @@ from typing import Any, cast
 from cachetools import LRUCache, TTLCache
 
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.core.shell_and_paths import is_url
 from warrener.core.system.host import get_host_name
 from warrener.core.utf8_mode import get_utf8_variables
@@ -125,13 +126,17 @@ class FunctionJobs:
 
     def get_code_dirs(self, dispatch: Dispatch, spec: JobSpec) -> dict[str, Path]:
         """Return the directories on this host with the `sdk` and with the workflow's `code`."""
-        code_dir = self._site.get_code_dir(dispatch.project, spec.code or "none")
-        return {"sdk": (self._site.code_dir / _read_sdk()[0]).absolute(), "code": code_dir.absolute()}
+
+        def locate() -> dict[str, Path]:
+            code_dir = self._site.get_code_dir(dispatch.project, spec.code or "none")
+            return {"sdk": (self._site.code_dir / _read_sdk()[0]).absolute(), "code": code_dir.absolute()}
+
+        return share(("code", spec.code), locate)
 
     def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
         with translate_os_errors("cannot install the modules that call the function"):
-            install_sdk(self._site.code_dir)
+            share("sdk", partial(install_sdk, self._site.code_dir))
             if spec.is_in_container and (journal := self._get_journal_dir(dispatch)):  # It is mounted.
                 Path(journal).mkdir(mode=0o700, parents=True, exist_ok=True)
         host = self._files.host
@@ -249,6 +254,10 @@ class FunctionJobs:
             if not self._files.host.is_local:
                 reader = SourceReader(self._files.access, files.local.digests)
                 values += await run_in_thread(_list_code, reader, self.get_code_dirs(dispatch, spec))
+        # A function creates the directory for its results when it needs one, unless that has to be mounted.
+        is_plain = self._files.host.is_local and self._files.sandbox is None and not spec.is_in_container
+        if is_plain and not (values or spec.is_workflow_function or dispatch.check_inputs or self._files.default_image):
+            return []
         return [Entry(VALUES_DIR, "directory", 0o755), *values]
 
     async def _list_values(

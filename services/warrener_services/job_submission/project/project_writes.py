@@ -60,10 +60,11 @@ class ProjectWrites:
 
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
+        self._journals_dir = str(site.journals_dir.absolute())
 
     def open_write_log(self, chain: str) -> WriteLog:
         """Return the write log of the chain that starts with a run."""
-        return WriteLog(str((self._site.journals_dir / chain).absolute()))
+        return WriteLog(f"{self._journals_dir}/{chain}")
 
     def begin(self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry]) -> None:
         """Note the inputs with which a job starts, and the other files that its code names."""

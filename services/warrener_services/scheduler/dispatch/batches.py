@@ -18,7 +18,7 @@ from warrener.formats.field_types import MAX_DURATION_S, MAX_SHORT_STRING_LENGTH
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.redaction import SECRET_PREFIX
 from warrener.messages.base import split_into_batches
-from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, MAX_LIST_SIZE, DispatchBatch, UploadDownloadLink
 from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, list_spec_keys, needs_keys
@@ -49,6 +49,7 @@ from warrener_services.scheduler.lifecycle.python import serialize_page
 from warrener_services.scheduler.lifecycle.reuse.lookup import get_touch_request, list_known_inputs
 from warrener_services.scheduler.state.dispatch_credit import (
     LONG_TASK_DURATION,
+    MAX_BATCH_SIZE,
     compute_batch_size,
     compute_job_batch_size,
 )
@@ -87,13 +88,15 @@ def send_dispatches(
     long_s = LONG_TASK_DURATION.total_seconds()
     in_flight = tick.state.attempts.queue_loads[dispatched[0][0].pool_queue].in_flight if dispatched else 0
     job_batch_size = compute_job_batch_size(in_flight=in_flight, workers=len(workers))
+    # A worker that takes long for a message gives the rest back, so it gets at most one list for each slot.
+    max_job_batch_size = min(MAX_BATCH_SIZE, MAX_LIST_SIZE * max([1, *(worker.slots for worker in workers)]))
     # Tasks that are dispatched in bulk share their claims, which costs less than a message for each.
     is_few = 0 < len(dispatched) <= _MAX_GRANTS_PER_PASS
     taker = find_only_taker(tick, workers, in_flight) if is_few else None
     for row, seconds in dispatched:
         if taker is not None and not is_direct(tick, row) and _send_with_grant(tick, row, taker):
             continue
-        if _is_batchable_job(row) and seconds is not None and seconds < long_s:
+        if _is_batchable_job(row) and _estimate_job_s(tick, row, seconds, len(workers)) < long_s:
             jobs.append(row)
             continue
         if (
@@ -119,7 +122,18 @@ def send_dispatches(
         for batch in _split_into_batches(tick.state, group, len(workers), has_history=has_history):
             send_batch(tick, batch, task_queue)
     if jobs:
-        _send_jobs(tick, jobs, task_queue, job_batch_size)
+        _send_jobs(tick, jobs, task_queue, job_batch_size, max_job_batch_size)
+
+
+def _estimate_job_s(tick: Tick, row: TaskRow, seconds: float | None, workers: int) -> float:
+    """Return how long a job will take, given its history.
+
+    A new item of a map is taken to be like the recent jobs, unless a wrong guess would keep it from another worker.
+    """
+    if seconds is not None:
+        return seconds
+    load = tick.state.attempts.queue_loads[row.pool_queue]
+    return load.typical_s if row.is_for_item and load.finished and workers == 1 else math.inf
 
 
 def _send_with_grant(tick: Tick, row: TaskRow, worker: WorkerRecord) -> bool:
@@ -160,12 +174,13 @@ def _can_share_message(row: TaskRow) -> bool:
     return row.slots == 1 and row.worker is None and not row.policy.once
 
 
-def _send_jobs(tick: Tick, jobs: Sequence[TaskRow], task_queue: TaskQueue, batch_size: int) -> None:
+def _send_jobs(tick: Tick, jobs: Sequence[TaskRow], task_queue: TaskQueue, batch_size: int, max_size: int) -> None:
     """Send jobs in messages of equal priority. A worker claims those of a message together, and reports them so."""
     for _, rows in groupby(jobs, partial(_get_priority, tick)):
         dispatches = _serialize_each(tick, list(rows), claim=True)
         # A small rest would make short lists, which cost more for each job.
-        size = math.ceil(len(dispatches) / max(1, round(len(dispatches) / batch_size)))
+        count = max(round(len(dispatches) / batch_size), math.ceil(len(dispatches) / max_size))
+        size = math.ceil(len(dispatches) / count)
         for batch in split_into_batches(
             dispatches, lambda dispatch: len(dispatch.text), max_items=size, max_size=MAX_BATCH_BYTES
         ):
@@ -367,7 +382,12 @@ def _encrypt_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> dict[st
 def _iter_upload_fields(tick: Tick, row: TaskRow, body: dict[str, Json]) -> Iterator[tuple[str, Json]]:
     """Yield the `code_address` field, which holds the signed download address of a task's uploaded files."""
     digest = (body.get("source") or body).get("code")
-    if digest is None or (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
+    if digest is None:
+        return
+    known = tick.attempts.manifests
+    if (row.project, digest) not in known:
+        known[row.project, digest] = tick.tx.uploads.get_manifest(row.project, digest)
+    if (manifest := known[row.project, digest]) is None:
         return
     until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())
     is_needed = any("parameter" in found for found in iter_references([*body.get("kwargs", {}).values()]))

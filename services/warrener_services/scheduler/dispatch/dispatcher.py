@@ -77,6 +77,7 @@ MAX_SKIPPED_PER_QUEUE = 200
 
 A later task may be short enough for the gap before a reservation, or may have waited long enough for data locality.
 """
+_MAX_PRELOADED_TASKS = 64
 _LONG_S = LONG_TASK_DURATION.total_seconds()
 
 
@@ -290,6 +291,7 @@ class _QueueDispatcher:
         if self._gap is not None and not self._try_to_fill_gap(self._gap, row, scheduling_key):
             self._wait_behind_large_task(ready_queue, row)
             return True
+        self._preload_entries(ready_queue, row)
         if not is_still_miss(tick, row):
             recall(tick, row)
             self._steps += 1
@@ -311,6 +313,14 @@ class _QueueDispatcher:
             tick.attempts.boosted_priorities[row.ref] = boosted_priority
         self._dispatch(ready_queue, row, scheduling_key, worker, seconds)
         return True
+
+    def _preload_entries(self, ready_queue: ReadyQueue, row: TaskRow) -> None:
+        """Read together what `is_still_miss` needs for a task, and for those that this pass will reach next."""
+        miss = row.wait_state.miss
+        count = min(self._budget.credit.total - self._budget.dispatched, _MAX_PRELOADED_TASKS)
+        if miss is not None and count > 1 and not self._tick.results.has_work(miss.work_key):
+            misses = (other.wait_state.miss for other in (row, *ready_queue.window.list_first(count)))
+            self._tick.results.preload_work(one.work_key for one in misses if one is not None)
 
     def _handle_empty_window(self, ready_queue: ReadyQueue) -> bool:
         """Handle a ready queue that has no task left in memory, and return whether to go on dispatching in this tick.

@@ -53,6 +53,10 @@ class InMemoryReadyTasks:
     def __contains__(self, ref: TaskRef) -> bool:
         return ref in self._rows
 
+    def list_first(self, count: int) -> list[TaskRow]:
+        """Return the rows that are next in order."""
+        return [entry[2] for entry in heapq.nsmallest(count, self._rows.values())]
+
     @property
     def is_exhausted(self) -> bool:
         """Whether the ready queue has no tasks, either in memory or in the database."""

@@ -52,6 +52,10 @@ class TickResults:
         keys = [entry.key for entry in self._stored_by_work[work_key]]
         return self._list_current(dict.fromkeys([*keys, *self._new_keys_by_work.get(work_key, ())]))
 
+    def has_work(self, work_key: str) -> bool:
+        """Return whether the entries with a work key have been read."""
+        return work_key in self._stored_by_work
+
     def preload_work(self, work_keys: Iterable[str]) -> None:
         """Read the entries for several calls of `list_by_work` in one query."""
         unknown = {work_key for work_key in work_keys if work_key not in self._stored_by_work}
