@@ -7,8 +7,10 @@ enforces the lease. All other tasks run inside the worker, and die or freeze wit
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -22,11 +24,15 @@ from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import MissingContentError
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import await_uninterruptibly
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD
 from warrener.model.ids import AttemptRef, TaskRef
 from warrener.model.pools import DEFAULT_POOL, get_worker_pool
 from warrener.model.task_kinds import TaskKind
+from warrener.runner.job_list import QUICK_S
+from warrener.targets.base import JobHandle, JobNotStartedError
+from warrener.targets.job_lists import JobList, ListMember
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.persistence.spool import SpooledReport
 
@@ -271,6 +277,8 @@ class SimJobRunners:
     def __init__(self, worker: str, loop: SimLoop, executions: ExecutionLog, rng: Random) -> None:
         self._worker, self._loop, self._executions, self._rng = worker, loop, executions, rng
         self.jobs: dict[AttemptRef, SimJob] = {}
+        self.unstarted: dict[AttemptRef, AssignedAttempt] = {}
+        """What the journals of lists say about the jobs that are waiting in them."""
         self._waiters: list[asyncio.Future[None]] = []
 
     def start(self, assignment: AssignedAttempt) -> SimJob:
@@ -373,10 +381,14 @@ class SimJobExecutor:
             raise MissingContentError("file", [self._rng.choice(layers).task])
         try:
             await self._disk()
+            if assignment.job_list is not None:
+                await self._wait_in_list(assignment, assignment.job_list)
             job = self._runners.start(assignment)
+            assignment.is_recoverable = assignment.dispatch.on_lost == "retry"
             self._runners.extend(assignment)
             await self._runners.wait(job)
         except asyncio.CancelledError:
+            job = self._runners.jobs.get(assignment.ref) if assignment.job_list is not None else job
             if assignment.stop_reason is not None and job is not None:
                 self._runners.stop(job, assignment.stop_reason)
                 await _await_uninterrupted(self._runners.wait(job))
@@ -397,17 +409,48 @@ class SimJobExecutor:
                 raise TaskFailedError(FailureCause.ERROR, "it could not be started")
         raise TaskFailedError(FailureCause.CANCELLED, f"it was stopped: {job.ended}")
 
+    def get_list_key(self, dispatch: Dispatch) -> Hashable | None:
+        return None if FILES_FIELD in dispatch.body or dispatch.on_lost != "retry" else dispatch.run
+
+    async def _wait_in_list(self, assignment: AssignedAttempt, job_list: JobList) -> None:
+        if self._rng.random() < 0.03:  # It has a large input.
+            raise JobNotStartedError
+        started = self._loop.create_future()
+        job_list.join(ListMember(assignment.ref, assignment, "", None, started), partial(self._run_list, job_list))
+        if await await_uninterruptibly(started, job_list.close) is None:
+            raise JobNotStartedError
+        assignment.on_started()
+
+    async def _run_list(self, job_list: JobList, members: list[ListMember]) -> None:
+        """Start jobs in turn, until one is not quick or the list is closed. The `job` of a member is its assignment."""
+        self._runners.unstarted |= {member.ref: member.job for member in members}
+        is_idle = True
+        for member in members:
+            if is_idle and not job_list.is_closed:
+                del self._runners.unstarted[member.ref]
+                job = self._runners.start(member.job)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._runners.wait(job), QUICK_S)
+                is_idle = job.ended is not None
+                member.started.set_result(JobHandle(member.ref, ""))
+        for member in members:
+            self._runners.unstarted.pop(member.ref, None)
+        if is_idle:
+            job_list.on_idle()
+
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
         await self._disk()
         self._runners.extend(assignment)
 
     async def recover(self) -> Sequence[AssignedAttempt]:
         await self._disk()
+        waiting, self._runners.unstarted = self._runners.unstarted, {}
         return [
             AssignedAttempt(
-                job.dispatch, self._site, job.token, job.instance_id, job.lease_until_s, log=lambda stream, text: None
+                job.dispatch, self._site, job.token, job.instance_id, job.lease_until_s, log=lambda stream, text: None,
+                is_unstarted=ref not in self._runners.jobs,
             )
-            for job in self._runners.jobs.values()
+            for ref, job in (waiting | self._runners.jobs).items()
         ]  # fmt: skip
 
     async def clean_up(self, ref: AttemptRef) -> None:

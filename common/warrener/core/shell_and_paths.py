@@ -10,6 +10,11 @@ import re
 import shlex
 from collections.abc import Sequence
 
+INHERITED_ENV_VARS = (
+    *("PATH", "HOME", "LANG", "TMPDIR", "MODULEPATH", "MODULESHOME", "XDG_RUNTIME_DIR"),
+    *("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG", "CONTAINERS_CONF", "CONTAINERS_STORAGE_CONF"),
+)
+"""The only variables that a job inherits from its host. Other variables may contain passwords."""
 STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
 GIT_REPOSITORY_ENV_VARS = frozenset({
     "GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH",

@@ -248,6 +248,8 @@ class SchedulerReplyToWorker(MessageBody):
     extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     dropped_drivers: list[AttemptScopedModel] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     """The workflow functions whose process must end, unless it has had a later turn than this one."""
+    paused_runs: list[RunIdText] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    """The runs that have just been paused. The worker gives back those of their jobs that have not started."""
     limit: WorkerSlotLimit | None = None
     """A new slot limit, sent when the worker is drained or its host is restricted after failures."""
     last_heartbeat_seq: SequenceNumber | None = None

@@ -26,9 +26,8 @@ from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.model.ids import DEFAULT_PROJECT, AttemptRef, RunId
-
-DEFAULT_AFTER_TIMEOUT_S = 300.0
-"""The default timeout of a job's `after` command."""
+from warrener.targets.job_limits import DEFAULT_AFTER_TIMEOUT_S
+from warrener.targets.job_limits import JobResources as JobResources  # noqa: PLC0414 - plug-ins use it
 
 
 class BeforeCommand(NamedTuple):
@@ -66,19 +65,6 @@ class CheckpointConfig(NamedTuple):
     signal: str
     grace_s: float
     interval_s: float | None = None
-
-
-class JobResources(NamedTuple):
-    """The resources that a job requests. `None` means the target's default."""
-
-    cpus: float | None = None
-    memory_bytes: int | None = None
-    gpus: int | None = None
-    disk_bytes: int | None = None
-    nodes: int | None = None
-    """Memory, GPUs and disk are requested per node. Only batch targets accept more than one node."""
-    tasks: int | None = None
-    """The number of processes of a parallel job, each with `cpus` CPUs. Only batch targets accept more than one."""
 
 
 DEFAULT_RESOURCES = JobResources()

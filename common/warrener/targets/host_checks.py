@@ -19,15 +19,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
+from warrener.core.shell_and_paths import INHERITED_ENV_VARS
 from warrener.core.system.files import open_input_pipe
 from warrener.core.system.host import count_cpus
 from warrener.formats.sizes import format_size
 
-INHERITED_ENV_VARS: Final = (
-    *("PATH", "HOME", "LANG", "TMPDIR", "MODULEPATH", "MODULESHOME", "XDG_RUNTIME_DIR"),
-    *("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG", "CONTAINERS_CONF", "CONTAINERS_STORAGE_CONF"),
-)
-"""The only variables that a job inherits from its host. Other variables may contain passwords."""
 _SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_", "SSH_CLIENT", "SSH2_CLIENT")
 """The variables that describe the shell from which the worker was started, and would be wrong in a job.
 

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.model.ids import AttemptRef
 from warrener.targets.base import Job, JobHandle
-from warrener.targets.runner_pool import RunnerPool
+
+if TYPE_CHECKING:
+    from warrener.targets.runner_pool import RunnerPool
 
 _MAX_GATHERING_S = 0.1
 """How long the first job that is ready waits for the others. One that takes longer has large inputs, or is stuck."""

@@ -30,9 +30,9 @@ from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
 from warrener.targets.host_checks import HostCommandResult, evaluate_host, get_base_env, inspect_host, run_command
-from warrener.targets.local import LocalTarget
 
 if TYPE_CHECKING:
+    from warrener.targets.local import LocalTarget
     from warrener.targets.sandbox import Sandbox
 
 HOST_SUBJECT: Final = "job host"
@@ -274,6 +274,8 @@ class LocalTargetProvider(TargetProvider):
             cgroups = await asyncio.to_thread(find_cgroups, self.settings.cgroup)
         except OSError as error:
             raise InvalidSettingsError(f"WARRENER_CGROUP is {self.settings.cgroup!r}: {error}") from error
+        from warrener.targets.local import LocalTarget  # Only a job worker needs it.
+
         self._target = LocalTarget(self.site.attempts_dir, cgroups)
         self._target.start_early()
         return self._target

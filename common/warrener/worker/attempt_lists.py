@@ -14,7 +14,6 @@ from functools import partial
 
 from warrener.fs.threads import ThreadBatcher
 from warrener.messages.dispatches import MAX_LIST_SIZE
-from warrener.targets.job_lists import JobList
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 from warrener.worker.slots import SlotAllocator
 
@@ -33,6 +32,8 @@ class AttemptList:
     """
 
     def __init__(self, size: int, release_slot: Callable[[], None]) -> None:
+        from warrener.targets.job_lists import JobList  # Only a job worker needs it.
+
         self.jobs = JobList(size, self._release)
         self.threads = ThreadBatcher()
         self.unfinished = size

@@ -25,16 +25,15 @@ from collections.abc import Callable, Coroutine, Hashable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
 import structlog
 
 from warrener.fs.threads import current_batcher
 from warrener.messages.dispatches import ClaimRejection, Dispatch, StopAttemptCommand
-from warrener.model.ids import AttemptRef, TaskRef
+from warrener.model.ids import AttemptRef, RunId, TaskRef
 from warrener.model.task_kinds import TaskKind
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.job_lists import JobList
 from warrener.worker import results
 from warrener.worker.attempt_lists import AttemptList, take_followers
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
@@ -54,6 +53,9 @@ from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
 from warrener.worker.slots import SlotAllocator, is_direct
+
+if TYPE_CHECKING:
+    from warrener.targets.job_lists import JobList
 
 T = TypeVar("T")
 ClaimTask: TypeAlias = asyncio.Future[GrantedClaim | ClaimRejection | None]
@@ -192,7 +194,7 @@ class AttemptManager:
         self._claiming_tasks: set[asyncio.Future[Any]] = set()
         self._long_call_poll_scheduled = False
         self._listing_executor = executor if isinstance(executor, ListingExecutor) else None
-        self._listed_batches: set[DispatchDelivery] = set()
+        self._listed_batches: dict[DispatchDelivery, None] = {}
         """The messages that have dispatches waiting in lists."""
 
     # ── Starting ──
@@ -235,7 +237,7 @@ class AttemptManager:
         """Start no further dispatch of a message, and requeue it once their grants have been released."""
         if not batch.is_withdrawn:
             batch.is_withdrawn = True
-            for job_list in batch.listed.values():
+            for job_list in [*batch.listed.values()]:
                 job_list.close()
             self._spawn_claiming(self._release_and_requeue(batch))
 
@@ -334,7 +336,7 @@ class AttemptManager:
 
         batch = first.batch
         attempts = AttemptList(len(followers) + 1, release_slot)
-        self._listed_batches.add(batch)
+        self._listed_batches[batch] = None
         for item in (first, *followers):
             batch.listed[item.ref] = attempts.jobs
             own_claim = claim if item is first else batch.prefetched_claims.pop(item.ref)
@@ -380,7 +382,7 @@ class AttemptManager:
     def _end_listing(self, item: PendingDispatch) -> None:
         batch = item.batch
         if batch.listed.pop(item.ref, None) is not None and not batch.listed:
-            self._listed_batches.discard(batch)
+            del self._listed_batches[batch]
             if batch.lists_settled is not None:
                 batch.lists_settled.set()
 
@@ -542,7 +544,7 @@ class AttemptManager:
             attempt.result.size_bytes,
             log_chunks,
             hold_s=hold_s,
-            is_repeatable=attempt.dispatch.on_lost == "retry",
+            is_recoverable=attempt.assignment.is_recoverable,
         )
 
     # ── Direct calls ──
@@ -659,6 +661,12 @@ class AttemptManager:
         if stop.reason == "revoked":
             self._leases.release(attempt)
         attempt.stop(stop.reason)
+
+    def handle_pause(self, run: RunId) -> None:
+        """Give back the jobs of a run that have been claimed in advance, and have not started."""
+        for batch in [*(item.batch for item in self._slots.list_waiting()), *self._listed_batches]:
+            if any(ref.run == run for ref in (*batch.prefetched_claims, *batch.listed)):
+                self._withdraw(batch)
 
     async def wait_until_idle(self) -> None:
         """Wait until no attempt is running. The caller must already have stopped consuming dispatches."""

@@ -19,7 +19,8 @@ from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobNotStartedError
+from warrener.targets.base import JobNotStartedError
+from warrener.targets.job_limits import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report

@@ -19,7 +19,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, runtime_checkable
 
 from pydantic import BaseModel, ValidationError
 
@@ -46,7 +46,9 @@ from warrener.plugins import PluginGroup
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.values.secret_arguments import Revealed, has_secrets, reveal
-from warrener.targets.job_lists import JobList
+
+if TYPE_CHECKING:
+    from warrener.targets.job_lists import JobList
 
 S = TypeVar("S", bound=BaseModel)
 
@@ -130,6 +132,8 @@ class AssignedAttempt:
     """The list in which the job starts, if the attempt shares its slot with others. See `ListingExecutor`."""
     on_started: Callable[[], None] = field(default=lambda: None, repr=False)
     """The executor calls this once the job of such an attempt has started."""
+    is_recoverable: bool = False
+    """Whether nothing is lost if the worker crashes before the report is stored, because `recover` finds the work."""
     is_unstarted: bool = False
     """Whether an earlier worker process has left the attempt in a list, and its job has never started."""
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.broker.base import BrokerDelivery, QueueSubscription
 from warrener.fs.site_layout import SiteLayout
@@ -20,9 +20,11 @@ from warrener.model.attempt_progress import AttemptProgressSample
 from warrener.model.ids import AttemptRef, InstanceId, WorkerName
 from warrener.model.pools import get_worker_pool
 from warrener.model.task_kinds import TaskKind
-from warrener.targets.job_lists import JobList
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
+
+if TYPE_CHECKING:
+    from warrener.targets.job_lists import JobList
 
 
 @dataclass(frozen=True, slots=True)

@@ -308,6 +308,8 @@ class WorkerService:
             self._spooled_reports.handle_receipt(receipt.ref)
         for stop in reply.stops:
             self._attempts.handle_stop(stop)
+        for run in reply.paused_runs:
+            self._attempts.handle_pause(run)
         if self._drivers is not None and reply.instance_id == self.identity.instance_id:
             for turn in reply.dropped_drivers:
                 self._drivers.drop_driver(turn.ref)

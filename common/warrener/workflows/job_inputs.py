@@ -32,7 +32,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path, is_external_path, is_url, normalize_path
+from warrener.core.shell_and_paths import (
+    INHERITED_ENV_VARS,
+    R_SUFFIXES,
+    get_input_path,
+    is_external_path,
+    is_url,
+    normalize_path,
+)
 from warrener.files.base import AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache, is_settled
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
@@ -64,7 +71,6 @@ from warrener.fs.notebooks import NOTEBOOK_SUFFIX
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import DEFAULT_PATH, SECRET_MASK, drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
-from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.workflows.command_words import (
     BACKGROUND_WORD,
     IPYTHON_WORD,

@@ -179,6 +179,7 @@ class JobExecutor:
         if assignment.job_list is not None and isinstance(launched.handle.ended, JobFinished):
             assignment.duration_s = launched.handle.ended.duration_s  # The others of its list do not count.
         assignment.on_started()
+        assignment.is_recoverable = self._is_on_own_host and assignment.dispatch.on_lost == "retry"
         return await self._finisher.complete(launched)
 
     async def _execute_file_request(self, assignment: AssignedAttempt) -> Json:

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import INHERITED_ENV_VARS
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.model.ids import InstanceId
 from warrener.model.task_kinds import TaskKind
-from warrener.targets.host_checks import INHERITED_ENV_VARS, get_base_env
+from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec

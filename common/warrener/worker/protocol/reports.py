@@ -1,7 +1,7 @@
 """Sends the reports of finished attempts to the schedulers.
 
-The report of a claimed attempt is written to the spool, and is then resent until its receipt arrives. A job that may
-be repeated has records of its own until then, so its report is sent first, and spooled only if the receipt is late.
+The report of a claimed attempt is written to the spool, and is then resent until its receipt arrives. A local job
+has records of its own until then, so its report is sent first, and is spooled only if the receipt is late.
 
 Reports of direct calls are not spooled. A single report is sent immediately, and concurrent reports share a message.
 While the maximum number of messages is in flight, the next batches grow. A dispatch message is acknowledged only when
@@ -235,19 +235,19 @@ class SpooledReportSender:
         log_chunks: Sequence[LogChunk],
         *,
         hold_s: float = 0.0,
-        is_repeatable: bool = False,
+        is_recoverable: bool = False,
     ) -> None:
         """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
 
         `instance_id` identifies the worker process to which the attempt was granted. The report waits up to `hold_s`
-        for the next ones, so that they share a sync, a message and the scheduler's commit. `is_repeatable` says that
-        the task may run again if the attempt is lost.
+        for the next ones, so that they share a sync, a message and the scheduler's commit. For `is_recoverable`, see
+        `AssignedAttempt`.
         """
         spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
         )
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
-        entry.is_sent_first = is_repeatable and self._keeps_files
+        entry.is_sent_first = is_recoverable
         entry.is_spooled = not entry.is_sent_first
         self._entries[report.ref] = entry
         self._unwritten.append(entry)

@@ -13,7 +13,7 @@ from pydantic import (
 )
 
 from warrener.formats.sizes import SIZE_REGEX, parse_size
-from warrener.targets.base import JobResources
+from warrener.targets.job_limits import JobResources
 from warrener.workflows.spec.base import TaskKindSpec
 
 MIN_RESOURCE_BYTES: Final = 1024**2

@@ -48,7 +48,7 @@ from warrener.formats.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.messages.base import DigestText
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import is_target_name
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
+from warrener.targets.job_limits import DEFAULT_AFTER_TIMEOUT_S
 from warrener.workflows.spec.base import TaskKindSpec, allow_templates, is_unrendered
 from warrener.workflows.spec.batch_options import (
     BatchOptions,

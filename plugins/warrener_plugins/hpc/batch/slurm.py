@@ -21,8 +21,9 @@ from functools import cache, lru_cache, partial
 from typing import Final
 
 from warrener.model.pilots import PilotConfig
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
+from warrener.targets.base import Job, JobStatusUnknown
 from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
+from warrener.targets.job_limits import DEFAULT_AFTER_TIMEOUT_S
 from warrener_plugins.hpc.batch.base import (
     BatchJobPhase,
     BatchJobStatus,

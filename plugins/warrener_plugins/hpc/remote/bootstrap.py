@@ -28,6 +28,7 @@ _SHIPPED_MODULES = {
         "core/concurrency.py",
         "core/errors.py",
         "core/doctor_findings.py",
+        "core/shared_lookups.py",
         "core/shell_and_paths.py",
         "core/system/*.py",
         "formats/__init__.py",

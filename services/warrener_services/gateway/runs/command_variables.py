@@ -20,10 +20,11 @@ from pathlib import Path
 
 from warrener.core.caches import TextCache
 from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.shell_and_paths import INHERITED_ENV_VARS
 from warrener.files.manifest import FUNCTIONS_DIR
 from warrener.formats.json_utils import Json, dump_json
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX, to_python_source
-from warrener.targets.host_checks import INHERITED_ENV_VARS, get_base_env
+from warrener.targets.host_checks import get_base_env
 from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.gateway.context import GatewayContext
 

@@ -185,7 +185,7 @@ class DriverProcesses:
             del self._active[assignment.ref]
             if report["is_kept"]:
                 self._lift_lease_soon(process)
-                is_kept = True
+                is_kept = assignment.is_recoverable = True  # A crash ends the process, which is replayed anyway.
             return report
         finally:
             self._active.pop(assignment.ref, None)

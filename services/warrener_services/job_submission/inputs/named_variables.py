@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from warrener.core.shell_and_paths import INHERITED_ENV_VARS
 from warrener.model.trace_ids import TRACEPARENT_VARIABLE
-from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.workflows.job_inputs import JobInputs
 from warrener.workflows.spec.task_kinds import JobSpec
 

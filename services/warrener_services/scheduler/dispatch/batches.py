@@ -96,7 +96,7 @@ def send_dispatches(
     for row, seconds in dispatched:
         if taker is not None and not is_direct(tick, row) and _send_with_grant(tick, row, taker):
             continue
-        if _is_batchable_job(row) and _estimate_job_s(tick, row, seconds, len(workers)) < long_s:
+        if _is_batchable_job(row) and _estimate_job_s(tick, row, seconds, workers) < long_s:
             jobs.append(row)
             continue
         if (
@@ -125,15 +125,16 @@ def send_dispatches(
         _send_jobs(tick, jobs, task_queue, job_batch_size, max_job_batch_size)
 
 
-def _estimate_job_s(tick: Tick, row: TaskRow, seconds: float | None, workers: int) -> float:
+def _estimate_job_s(tick: Tick, row: TaskRow, seconds: float | None, workers: Sequence[WorkerRecord]) -> float:
     """Return how long a job will take, given its history.
 
     A new item of a map is taken to be like the recent jobs, unless a wrong guess would keep it from another worker.
     """
     if seconds is not None:
         return seconds
-    load = tick.state.attempts.queue_loads[row.pool_queue]
-    return load.typical_s if row.is_for_item and load.finished and workers == 1 else math.inf
+    if not row.is_for_item or len(workers) != 1:
+        return math.inf
+    return tick.state.attempts.queue_loads[row.pool_queue].get_recent_duration_s(workers[0].slots)
 
 
 def _send_with_grant(tick: Tick, row: TaskRow, worker: WorkerRecord) -> bool:

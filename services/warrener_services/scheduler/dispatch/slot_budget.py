@@ -79,10 +79,10 @@ class DispatchBudget:
     def _estimate_rate(self, slots: int) -> float:
         """Return how many tasks the slots complete in a second. For short jobs, the measured rate rises too slowly."""
         load = self._load
-        is_for_jobs = self._queue.task_queue == get_job_queue(None)
-        if not (is_for_jobs and load.finished) or load.typical_s >= LONG_TASK_DURATION.total_seconds():
+        seconds = load.get_recent_duration_s(slots)
+        if self._queue.task_queue != get_job_queue(None) or seconds >= LONG_TASK_DURATION.total_seconds():
             return load.per_second
-        return max(load.per_second, slots / max(load.typical_s, _MIN_JOB_S))
+        return max(load.per_second, slots / max(seconds, _MIN_JOB_S))
 
     def get_overtaking_credit(self, priority: int) -> int:
         """Return how many slots' worth of tasks of this priority may go ahead of prefetched tasks in the broker queue.

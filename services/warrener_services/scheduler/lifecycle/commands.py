@@ -9,6 +9,7 @@ from operator import attrgetter
 from warrener.core.errors import FailureCause
 from warrener.model.ids import RunId, get_creation_key
 from warrener.model.run_states import FINAL_RUN_STATES, RunState
+from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import get_queue_app
 from warrener.model.task_states import TaskState, TaskTransition
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
@@ -80,6 +81,7 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
         tick.runs.mark_dirty(run)
         tick.state.runs.paused.add(run.id)
         _emit_pause_event(tick, run)
+        _tell_workers_of_pause(tick, run)
     read = partial(tick.tx.tasks.list_ready_by_run, run.id, _BATCH_SIZE)
     stored, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
     known = [row for row in tick.state.ready_queues.rows.values() if row.run == run.id]
@@ -87,6 +89,17 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
         if row.state is TaskState.READY:
             tick.transition(row, TaskTransition.HOLD, due_at=None)
     return _continue_next_tick(tick, is_done=is_complete)
+
+
+def _tell_workers_of_pause(tick: Tick, run: RunRow) -> None:
+    """Have the workers give back the short jobs that they have claimed in advance."""
+    holders = {
+        (row.worker, row.instance_id)
+        for row in tick.state.attempts.in_flight.values()
+        if row.run == run.id and row.kind == TaskKind.JOB and row.worker and row.instance_id
+    }
+    for worker, instance_id in sorted(holders):
+        tick.outbox.get_replies(worker, instance_id).paused_runs.append(run.id)
 
 
 def resume_run(tick: Tick, run: RunRow) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
@@ -75,6 +76,10 @@ class TaskQueueLoad:
 
     def is_stalled(self, now: datetime) -> bool:
         return self.stalled_until is not None and now < self.stalled_until
+
+    def get_recent_duration_s(self, slots: int) -> float:
+        """Return `typical_s`, or infinity unless some slots have each completed a task in the last second or so."""
+        return self.typical_s if self.finished and self.per_second >= max(1, slots) else math.inf
 
     def update_rate(self, elapsed_s: float) -> None:
         """Update the completion rate with the completions since the last update."""

@@ -77,13 +77,22 @@ class _WorkerReplies:
     stops: list[StopAttemptCommand] = field(default_factory=list)
     extensions: list[LeaseExtension] = field(default_factory=list)
     dropped_drivers: list[AttemptScopedModel] = field(default_factory=list)
+    paused_runs: list[RunId] = field(default_factory=list)
     limit: WorkerSlotLimit | None = None
     proof: str | None = None
 
     @property
     def lists(self) -> tuple[list[Any], ...]:
         """The reply lists, in the order in which a worker processes them."""
-        return self.grants, self.refusals, self.extensions, self.receipts, self.stops, self.dropped_drivers
+        return (
+            self.grants,
+            self.refusals,
+            self.extensions,
+            self.receipts,
+            self.stops,
+            self.dropped_drivers,
+            self.paused_runs,
+        )
 
     def take(self, number: int) -> _WorkerReplies:
         """Remove the first `number` replies, and return them as a new object."""
@@ -263,6 +272,7 @@ class TickOutbox:
                 stops=replies.stops,
                 extensions=replies.extensions,
                 dropped_drivers=replies.dropped_drivers,
+                paused_runs=replies.paused_runs,
                 limit=replies.limit,
                 last_heartbeat_seq=self._get_heartbeat_seq(worker),
                 instance_token=replies.proof,

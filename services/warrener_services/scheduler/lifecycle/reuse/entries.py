@@ -32,7 +32,10 @@ def load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> li
 
 
 def _find_holder(tick: Tick, lease: ResultCacheEntryRow) -> TaskRow | None:
-    return tick.state.attempts.in_flight.get(TaskRef(lease.run, lease.n)) or tick.tasks.find(lease.run, lease.n)
+    try:
+        return tick.state.attempts.in_flight.get(TaskRef(lease.run, lease.n)) or tick.tasks.find(lease.run, lease.n)
+    except ValueError:  # A damaged row of another run must not stop this one.
+        return None
 
 
 def preload_entries(tick: Tick, attempts: Iterable[AttemptClaim | AttemptReport]) -> None:
