@@ -7,7 +7,7 @@ enforces the lease. All other tasks run inside the worker, and die or freeze wit
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Container, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -70,6 +70,8 @@ class ExecutionLog:
         self._loop, self._trace = loop, trace
         self.active: dict[TaskRef, list[Execution]] = {}
         self.pools: tuple[str, ...] = (DEFAULT_POOL,)
+        self.corrupted_runs: Container[str] = ()
+        """These runs are aborted at once, and give up their keys before their jobs have stopped."""
         self.claimed_starts: dict[AttemptRef, str] = {}
         self.outputs: dict[AttemptRef, list[Any]] = {}
         self.results: list[Any] = []
@@ -102,7 +104,7 @@ class ExecutionLog:
             item
             for some in self.active.values()
             for item in some
-            if item.key == execution.key and self._is_subject_to_lease(item)
+            if item.key == execution.key and self._is_subject_to_lease(item) and item.ref.run not in self.corrupted_runs
         ]
         if execution.key and len(same_key) > 1:
             self._loop.violate(f"two attempts of one key are at work: {same_key[0].ref} and {same_key[1].ref}")

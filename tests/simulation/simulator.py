@@ -128,6 +128,7 @@ class Simulator:
         self.database.set_limits()
         self.executions = ExecutionLog(self.loop, self.trace)
         self.corruption = RowCorruptor(self.database, Random(f"damage {seed}"), self.trace)
+        self.executions.corrupted_runs = self.corruption.runs
         self.checks = InvariantChecker(self.loop, self.database, self.executions, self.trace, self.corruption)
         self._blocks = Random(f"blocks {seed}")
         self.lease_s = self.rng.choice((12.0, 20.0, 30.0))

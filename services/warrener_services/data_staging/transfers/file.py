@@ -72,7 +72,6 @@ from warrener.fs.project_roots import current_project
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.messages.sensors import SensorCheck
-from warrener.targets.environments.lifecycle import get_project_marker
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 
 
@@ -240,6 +239,8 @@ class FileUrlTransfer(LocalTransfer):
     def _find_site_file(self, path: str) -> ConfinedPath | None:
         """Return a path if it is in one of the current project's environments."""
         if (file := find_containing_root([self.environments_dir], path)) is not None:
+            from warrener.targets.environments.lifecycle import get_project_marker
+
             marker = get_project_marker(current_project.get() or "")
             return file if os.path.lexists(file.root.joinpath(*file.names[:1], marker)) else None
         return None

@@ -23,7 +23,11 @@ def load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> li
         entries = [*tick.results.load(list_entry_keys(work_key, key, get_pickle_scope(tick, row.run))).values()]
     found = []
     for entry in entries:
-        holder = _find_holder(tick, entry) if entry.is_lease else None
+        try:
+            holder = _find_holder(tick, entry) if entry.is_lease else None
+        except ValueError:  # The holder's row is damaged. That ends its run, but must not stop this one.
+            found.append(entry)
+            continue
         if entry.is_lease and (holder is None or not holder.holds_cache_lease):
             tick.results.drop_abandoned(entry)  # It has ended since the read, or a backup was restored.
         elif holder is None or holder.ref != row.ref:
@@ -32,10 +36,7 @@ def load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> li
 
 
 def _find_holder(tick: Tick, lease: ResultCacheEntryRow) -> TaskRow | None:
-    try:
-        return tick.state.attempts.in_flight.get(TaskRef(lease.run, lease.n)) or tick.tasks.find(lease.run, lease.n)
-    except ValueError:  # A damaged row of another run must not stop this one.
-        return None
+    return tick.state.attempts.in_flight.get(TaskRef(lease.run, lease.n)) or tick.tasks.find(lease.run, lease.n)
 
 
 def preload_entries(tick: Tick, attempts: Iterable[AttemptClaim | AttemptReport]) -> None:
