@@ -426,6 +426,7 @@ class SimJobExecutor:
     async def _run_list(self, job_list: JobList, members: list[ListMember]) -> None:
         """Start jobs in turn, until one is not quick or the list is closed. The `job` of a member is its assignment."""
         self._runners.unstarted |= {member.ref: member.job for member in members}
+        await job_list.may_start.wait()
         is_idle = True
         for member in members:
             if is_idle and not job_list.is_closed:

@@ -125,7 +125,7 @@ def _handle_requests(worker: socket.socket, is_current: Callable[[], bool], dire
             if path == NO_ATTEMPT:
                 reply = _call(data)
             elif os.path.basename(path).startswith(list_journal.PREFIX.encode()):
-                reply = JobListRunner(WORKER_FD, wakeup, settings, directory).run(path, *decode_list_request(data))
+                reply = JobListRunner(WORKER_FD, wakeup, settings, directory).run(path, decode_list_request(data))
             else:
                 reply = _run_attempt(path, data, wakeup)
         except BaseException:

@@ -12,7 +12,7 @@ journal (see `list_journal.py`). A job *keeps* the directory, and the runner mak
 * leaves more than a short log and a small result.
 
 The worker touches a directory only once its job has kept it. To stop a list, it closes its side of the socket.
-The runner checks this before each job.
+The runner checks this before each job. A list that has no slot yet is staged, and then waits for the worker's word.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from warrener.runner.files import create_file, describe_process, parse_spec, rea
 from warrener.runner.host_limits import HostLimits
 from warrener.runner.job import JobRunner
 from warrener.runner.list_journal import format_line
-from warrener.runner.list_request import FileSteps, ListedJob
+from warrener.runner.list_request import START_LIST, FileSteps, ListedJob, ListRequest
 from warrener.runner.output import BufferedRecorder
 from warrener.runner.processes import RECEIVED_SIGNALS, redirect_to_null
 from warrener.runner.protocol import DONE
@@ -200,8 +200,9 @@ class JobListRunner:
         self._is_closed = False
         self._is_reusable = True
 
-    def run(self, journal_path: bytes, jobs: list[ListedJob], steps: FileSteps | None) -> str | None:
+    def run(self, journal_path: bytes, request: ListRequest) -> str | None:
         """Run as many of the jobs as possible. Return the last reply, or `None` if this process must end."""
+        jobs, steps, has_slot = request
         attempts = os.path.dirname(journal_path)
         record = describe_process().encode()
         self._send(record)
@@ -215,7 +216,9 @@ class JobListRunner:
             self._send(DONE.encode())
             return None
         self._steps = steps
-        for position, number in enumerate(steps.stage() if steps else range(len(jobs))):
+        staged = steps.stage() if steps else range(len(jobs))
+        self._is_reusable = has_slot or self._wait_for_slot()
+        for position, number in enumerate(staged):
             if not self._may_start(is_first=not position) or not self._run_job(number, jobs[number], attempts):
                 break
         if not self._is_closed:
@@ -227,6 +230,12 @@ class JobListRunner:
             return DONE
         self._send(DONE.encode())
         return None
+
+    def _wait_for_slot(self) -> bool:
+        """Return whether the list has got its slot, and has not been stopped instead."""
+        with suppress(OSError):
+            return os.read(self._worker_fd, len(START_LIST)) == START_LIST
+        return False
 
     def _may_start(self, *, is_first: bool) -> bool:
         if self._is_closed:

@@ -9,6 +9,9 @@ from typing import NamedTuple, Protocol
 
 from warrener.runner.protocol import MARSHAL_VERSION
 
+START_LIST = b"."
+"""What a worker sends when a list that was prepared in advance has got its slot."""
+
 
 class ListedJob(NamedTuple):
     """One job of a list.
@@ -40,12 +43,22 @@ class FileSteps(Protocol):
         ...
 
 
-def encode_list_request(jobs: Sequence[ListedJob], steps: FileSteps | None) -> bytes:
-    """Return what a runner gets through a pipe."""
-    return marshal.dumps([[*map(tuple, jobs)], b"" if steps is None else pickle.dumps(steps)], MARSHAL_VERSION)
+class ListRequest(NamedTuple):
+    """The arguments of `encode_list_request`."""
+
+    jobs: list[ListedJob]
+    steps: FileSteps | None
+    has_slot: bool
 
 
-def decode_list_request(data: bytes) -> tuple[list[ListedJob], FileSteps | None]:
+def encode_list_request(jobs: Sequence[ListedJob], steps: FileSteps | None, *, has_slot: bool) -> bytes:
+    """Return what a runner gets through a pipe. Unless the list `has_slot`, no job starts before `START_LIST`."""
+    pickled = b"" if steps is None else pickle.dumps(steps)
+    return marshal.dumps([[*map(tuple, jobs)], pickled, has_slot], MARSHAL_VERSION)
+
+
+def decode_list_request(data: bytes) -> ListRequest:
     """Reverse `encode_list_request`."""
-    jobs, steps = marshal.loads(data)  # noqa: S302 - it comes from the worker
-    return [ListedJob(*fields) for fields in jobs], pickle.loads(steps) if steps else None  # noqa: S301
+    jobs, pickled, has_slot = marshal.loads(data)  # noqa: S302 - it comes from the worker
+    steps = pickle.loads(pickled) if pickled else None  # noqa: S301
+    return ListRequest([ListedJob(*fields) for fields in jobs], steps, has_slot)

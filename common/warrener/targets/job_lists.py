@@ -35,15 +35,22 @@ class JobList:
     Args:
         size: The number of attempts. Each must call `join` or `leave`.
         on_idle: Is called if the runner has finished the list, so that none of the jobs is running or can start.
+        on_end: Is called when no further job can start, even if one is still running.
 
     Attributes:
         lookups: What the attempts share while they are prepared. See `warrener.core.shared_lookups`.
         on_close: Stops the runner from starting further jobs.
+        may_start: Is set once the list has its slot, or has been closed. The jobs can be staged before.
     """
 
-    def __init__(self, size: int, on_idle: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, size: int, on_idle: Callable[[], None] = lambda: None, on_end: Callable[[], None] = lambda: None
+    ) -> None:
         self.size = size
         self.on_idle = on_idle
+        self._on_end = on_end
+        self.may_start = asyncio.Event()
+        self.may_start.set()
         self.on_close: Callable[[], None] = lambda: None
         self.is_closed = False
         self.lookups: dict[Hashable, Any] = {}
@@ -72,6 +79,7 @@ class JobList:
         if not self.is_closed:
             self.is_closed = True
             self._is_complete.set()
+            self.may_start.set()
             self.on_close()
 
     async def _run(self, run: Callable[[list[ListMember]], Coroutine[Any, Any, None]]) -> None:
@@ -92,3 +100,4 @@ class JobList:
                 if not member.started.done():
                     member.started.set_result(None)
             self._members = []
+            self._on_end()

@@ -18,7 +18,7 @@ from warrener.core.concurrency import Batcher
 from warrener.model.ids import AttemptRef
 from warrener.runner import list_journal
 from warrener.runner.list_journal import split_line
-from warrener.runner.list_request import ListedJob, encode_list_request
+from warrener.runner.list_request import START_LIST, ListedJob, encode_list_request
 from warrener.runner.protocol import DONE
 from warrener.targets import attempt_dir
 from warrener.targets.attempt_creation import describe_listed_job, stage_with_files
@@ -95,7 +95,8 @@ class ListLauncher:
     async def run(self, job_list: JobList, members: Sequence[ListMember], *, has_steps: bool) -> None:
         """Run a list, and give each job that has started its handle. With `has_steps`, its runner stages the jobs."""
         journal = _JournalUse(self._attempts / f"{list_journal.PREFIX}{secrets.token_hex(8)}")
-        members, request = await asyncio.to_thread(self._prepare, members, has_steps=has_steps)
+        has_slot = job_list.may_start.is_set()
+        members, request = await asyncio.to_thread(self._prepare, members, has_steps=has_steps, has_slot=has_slot)
         journal.needed.update(range(len(members)))
         for reuse in (True, False) if members else ():  # An idle runner may exit before it reads the request.
             if job_list.is_closed:
@@ -114,11 +115,15 @@ class ListLauncher:
                     reason = f"the runner did not start within {START_TIMEOUT_S:g} s and was abandoned"
                     raise build_start_error("the job", reason)
                 if (runner := attempt_dir.parse_runner_record(line)) is not None:
+                    if not has_slot:
+                        await _send_slot(job_list, connection)
                     if await self._follow(job_list, members, journal, runner, replies):
                         cleanup.pop_all()
                     return
 
-    def _prepare(self, members: Sequence[ListMember], *, has_steps: bool) -> tuple[list[ListMember], bytes]:
+    def _prepare(
+        self, members: Sequence[ListMember], *, has_steps: bool, has_slot: bool
+    ) -> tuple[list[ListMember], bytes]:
         """Return the jobs that can be listed, and their request. This blocks."""
         ready = []
         jobs = list[ListedJob]()
@@ -134,7 +139,7 @@ class ListLauncher:
                     stages.append(stage)
                     ready.append(member)
         steps = ListSteps(stages, [member.job.collect for member in ready]) if has_steps else None
-        return ready, encode_list_request(jobs, steps)
+        return ready, encode_list_request(jobs, steps, has_slot=has_slot)
 
     async def _follow(
         self, job_list: JobList, members: Sequence[ListMember], journal: _JournalUse, runner: ProcessIdentity,
@@ -208,6 +213,13 @@ def parse_end(line: bytes) -> tuple[int, EndedJob] | None:
 def _set_started(member: ListMember, ended: JobFinished | JobLost | None = None) -> None:
     if not member.started.done():
         member.started.set_result(JobHandle(member.ref, member.metadata, member.job.lease_until_s, ended))
+
+
+async def _send_slot(job_list: JobList, connection: socket.socket) -> None:
+    await job_list.may_start.wait()
+    if not job_list.is_closed:
+        with suppress(OSError):  # The runner has died, which its next reply shows.
+            connection.send(START_LIST)
 
 
 def _stop_starting(connection: socket.socket) -> None:

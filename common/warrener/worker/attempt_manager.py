@@ -35,7 +35,7 @@ from warrener.model.ids import AttemptRef, RunId, TaskRef
 from warrener.model.task_kinds import TaskKind
 from warrener.runtime.crash_points import crash_point
 from warrener.worker import results
-from warrener.worker.attempt_lists import AttemptList, take_followers
+from warrener.worker.attempt_lists import AttemptList, is_listable, take_followers
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
 from warrener.worker.executor import AssignedAttempt, ListingExecutor, PoolSecretsKey, RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
@@ -202,15 +202,22 @@ class AttemptManager:
     def start_pending(self) -> None:
         """Start as many pending dispatches as fit into the free slots."""
         while item := self._slots.take_next(self._handle_duplicate):
-            if is_direct(item) and item.ref not in self._stopped_early:
+            if (use_slot := item.batch.prepared.pop(item.ref, None)) is not None:
+                use_slot(item.dispatch)
+            elif is_direct(item) and item.ref not in self._stopped_early:
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
-                claim = item.batch.prefetched_claims.pop(item.ref, None) or self._claim_with_batch(item)
+                claim = self._claim_with_batch(item)
                 if followers := take_followers(item, self._slots, self._get_list_key):
-                    self._start_list(item, claim, followers)
+                    self._start_list(item, claim, followers).use_slot(item.dispatch)
                 else:
                     item.batch.running += 1
                     self._spawn_tracked(self._run_claimed(item, claim))
+        while self._slots.running_lists and (item := self._slots.peek_ahead()) and self._can_prepare(item):
+            item.batch.started = True
+            claim = self._claim_with_batch(item)
+            followers = take_followers(item, self._slots, self._get_list_key)
+            item.batch.prepared[item.ref] = self._start_list(item, claim, followers).use_slot
 
     @property
     def has_lists(self) -> bool:
@@ -327,20 +334,23 @@ class AttemptManager:
     def _get_list_key(self, item: PendingDispatch) -> Hashable | None:
         return None if self._listing_executor is None else self._listing_executor.get_list_key(item.dispatch)
 
-    def _start_list(self, first: PendingDispatch, claim: ClaimTask, followers: Sequence[PendingDispatch]) -> None:
-        """Start some dispatches of one message in the slot of the first."""
+    def _can_prepare(self, item: PendingDispatch) -> bool:
+        """Return whether a waiting dispatch may begin a list that has no slot yet."""
+        is_new = item.ref in item.batch.prefetched_claims or not (item.batch.started or self._is_known(item.ref))
+        return is_new and is_listable(item.batch, self._slots) and self._get_list_key(item) is not None
 
-        def release_slot() -> None:
-            self._slots.release(first.dispatch)
-            self.start_pending()
-
+    def _start_list(
+        self, first: PendingDispatch, claim: ClaimTask, followers: Sequence[PendingDispatch]
+    ) -> AttemptList:
+        """Prepare some dispatches of one message as a list."""
         batch = first.batch
-        attempts = AttemptList(len(followers) + 1, release_slot)
+        attempts = AttemptList(len(followers) + 1, self._slots, self.start_pending)
         self._listed_batches[batch] = None
         for item in (first, *followers):
             batch.listed[item.ref] = attempts.jobs
             own_claim = claim if item is first else batch.prefetched_claims.pop(item.ref)
             self._spawn_tracked(self._run_listed(item, own_claim, attempts))
+        return attempts
 
     async def _run_listed(self, item: PendingDispatch, claim: ClaimTask, attempts: AttemptList) -> None:
         current_batcher.set(attempts.threads)
@@ -418,8 +428,10 @@ class AttemptManager:
             self._attempt_table.remove(attempt)
 
     def _claim_with_batch(self, item: PendingDispatch) -> ClaimTask:
-        """Claim a dispatch that has got a slot, and with it the waiting jobs of its message. Return its own claim."""
+        """Claim a dispatch unless that is done, and with it the waiting jobs of its message. Return its own claim."""
         batch = item.batch
+        if item.ref in batch.prefetched_claims:
+            return batch.prefetched_claims.pop(item.ref)
         claim = self._start_claim(item)
         # The jobs of a message that comes back have already proved not to be short.
         if self._identity.kind is TaskKind.JOB and batch.remaining > 1 and not batch.delivery.redelivered:
@@ -684,6 +696,9 @@ class AttemptManager:
             keep_jobs: Leave the jobs running for the next worker process, instead of waiting for them. This always
                 applies to jobs on another host or in a batch system.
         """
+        for batch in self._listed_batches:
+            for job_list in [*batch.listed.values()] if batch.prepared else ():  # One of them would never get a slot.
+                job_list.close()
         await requeue_deliveries(self._slots.remove_waiting())
         for task in list(self._claiming_tasks):
             task.cancel()

@@ -71,6 +71,8 @@ class DispatchDelivery:
     """The number of its dispatches."""
     listed: dict[AttemptRef, JobList] = field(default_factory=dict)
     """Its dispatches that are waiting in lists. Each will either start or be added to `prefetched_claims`."""
+    prepared: dict[AttemptRef, Callable[[Dispatch], None]] = field(default_factory=dict)
+    """The first dispatch of each of its lists that has no slot yet, with what takes that slot."""
     lists_settled: asyncio.Event | None = None
     """Is set when `listed` has become empty, if anything waits for that."""
 

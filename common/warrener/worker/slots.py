@@ -31,6 +31,10 @@ class JobResourceAllocator:
         """Return whether the resources that a job requests are free."""
         return all(need <= free for need, free in zip(self._get_required(dispatch), self._free, strict=True) if need)
 
+    def needs_gpus(self, dispatch: Dispatch) -> bool:
+        """Return whether a job gets any of this worker's GPUs."""
+        return self._get_required(dispatch).gpus > 0
+
     def assign_gpus(self, dispatch: Dispatch) -> Dispatch:
         """Return the dispatch with the first free GPUs assigned. A job that requests no GPU sees none."""
         free = [name for name in self._gpus if name not in self._assigned_gpus]
@@ -74,6 +78,8 @@ class SlotAllocator:
         self.has_capacity = asyncio.Event()
         """Set while another dispatch could start immediately. It is assumed to need one slot, unless `expect` is used.
         """
+        self.running_lists: set[object] = set()
+        """The lists that will soon release their slots. While nothing waits for those, that is capacity too."""
         self._expected = 1
         self._waiting: dict[int, deque[PendingDispatch]] = {
             priority: deque() for priority in range(MAX_PRIORITY, -1, -1)
@@ -115,7 +121,7 @@ class SlotAllocator:
         while (queue := next(filter(None, self._waiting.values()), None)) is not None:
             item = queue[0]
             need = self._get_required_slots(item.dispatch)
-            if item.batch.is_withdrawn or handle_duplicate(item):
+            if item.batch.is_withdrawn or (item.ref not in item.batch.prepared and handle_duplicate(item)):
                 queue.popleft()
                 self._waiting_slots -= need
                 continue
@@ -131,6 +137,21 @@ class SlotAllocator:
             item.batch.started = True
             return item
         self.update_capacity()
+        return None
+
+    def peek_ahead(self) -> PendingDispatch | None:
+        """Return the next waiting dispatch that is not prepared, if it will get the slot of a running list.
+
+        It keeps waiting. One that needs GPUs is not returned, because these are chosen with its slot.
+        """
+        waiting = (item for queue in self._waiting.values() for item in queue if not item.batch.is_withdrawn)
+        for item in islice(waiting, len(self.running_lists)):
+            if item.ref not in item.batch.prepared:
+                if self._resource_pool is None:
+                    return item
+                if self._resource_pool.needs_gpus(item.dispatch):
+                    return None
+                return item._replace(dispatch=self._resource_pool.assign_gpus(item.dispatch))
         return None
 
     def take_sharing(
@@ -196,7 +217,8 @@ class SlotAllocator:
         self.update_capacity()
 
     def update_capacity(self) -> None:
-        if self.available >= self._waiting_slots + self._expected:
+        has_room_soon = self.running_lists and not self._waiting_slots and self.available >= 0
+        if has_room_soon or self.available >= self._waiting_slots + self._expected:
             self.has_capacity.set()
         else:
             self.has_capacity.clear()

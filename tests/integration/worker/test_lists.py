@@ -36,6 +36,7 @@ class ListingExecutor(ScriptedExecutor):
 
     async def _run(self, job_list, members):
         self.lists.append([member.ref.n for member in members])
+        await job_list.may_start.wait()
         for member in members:
             if job_list.is_closed:
                 break
@@ -64,7 +65,7 @@ async def test_each_slot_gets_a_list_of_equal_jobs():
         while len(reports) < 6:
             reports += (await scheduler.next_reports()).reports
         await scheduler.send_receipts(*reports)
-    assert executor.lists == [[0, 1, 3], [2, 5]]
+    assert executor.lists == [[0, 1, 3], [2, 5], [4]]
     assert sorted(report.n for report in reports) == [*range(6)]
     assert not len(scheduler.get_queue("dispatches.job"))
 

@@ -88,8 +88,6 @@ def send_dispatches(
     long_s = LONG_TASK_DURATION.total_seconds()
     in_flight = tick.state.attempts.queue_loads[dispatched[0][0].pool_queue].in_flight if dispatched else 0
     job_batch_size = compute_job_batch_size(in_flight=in_flight, workers=len(workers))
-    # A worker that takes long for a message gives the rest back, so it gets at most one list for each slot.
-    max_job_batch_size = min(MAX_BATCH_SIZE, MAX_LIST_SIZE * max([1, *(worker.slots for worker in workers)]))
     # Tasks that are dispatched in bulk share their claims, which costs less than a message for each.
     is_few = 0 < len(dispatched) <= _MAX_GRANTS_PER_PASS
     taker = find_only_taker(tick, workers, in_flight) if is_few else None
@@ -122,7 +120,12 @@ def send_dispatches(
         for batch in _split_into_batches(tick.state, group, len(workers), has_history=has_history):
             send_batch(tick, batch, task_queue)
     if jobs:
-        _send_jobs(tick, jobs, task_queue, job_batch_size, max_job_batch_size)
+        _send_jobs(tick, jobs, task_queue, job_batch_size, get_max_job_batch_size(workers))
+
+
+def get_max_job_batch_size(workers: Sequence[WorkerRecord]) -> int:
+    """Return the most jobs in a message, which is a list for each slot. A worker would give back any more."""
+    return min(MAX_BATCH_SIZE, MAX_LIST_SIZE * max([1, *(worker.slots for worker in workers)]))
 
 
 def _estimate_job_s(tick: Tick, row: TaskRow, seconds: float | None, workers: Sequence[WorkerRecord]) -> float:

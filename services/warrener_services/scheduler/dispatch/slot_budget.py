@@ -12,11 +12,13 @@ from warrener.model.task_queues import get_job_queue, get_queue_app
 from warrener.model.task_states import WaitReason
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
+from warrener_services.scheduler.dispatch.batches import get_max_job_batch_size
 from warrener_services.scheduler.state.dispatch_credit import (
     LONG_TASK_DURATION,
     choose_next_scheduler,
     compute_credit,
     divide_strict_slots,
+    round_to_messages,
 )
 from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
@@ -24,8 +26,8 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
-_MIN_JOB_S = 0.015
-"""With this, each slot gets two full lists in advance."""
+_MIN_JOB_S = 0.008
+"""With this, each slot has four full lists: one each that is queued, prepared, running, and being reported."""
 _TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
 """How long a scheduler waits before it uses its turn at the unreserved slots of a task queue with a strict reserve.
 
@@ -71,6 +73,8 @@ class DispatchBudget:
             ending_soon=load.expected_ends.count_ending_soon(tick.now, state.attempts.in_flight),
             refills_in_bulk=get_queue_app(queue.task_queue) is None,
         )
+        if queue.task_queue == get_job_queue(None):
+            self.credit = round_to_messages(self.credit, get_max_job_batch_size(workers))
         self.dispatched = 0
         self._slots = slots
         has_backlog = self._in_flight > 2 * slots and not self.reserves

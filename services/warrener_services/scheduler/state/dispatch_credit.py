@@ -71,6 +71,12 @@ def compute_credit(
     return DispatchCredit(max(0, free + prefetch), max(0, free + int(min(prefetch, ending_soon))), max(0, free))
 
 
+def round_to_messages(credit: DispatchCredit, message_size: int) -> DispatchCredit:
+    """Return a credit whose prefetch ends with a full message. A few more jobs would make all lists half as long."""
+    full = credit.total - credit.total % message_size
+    return credit._replace(total=full) if full > credit.long else credit
+
+
 def divide_slots(slots: int, demands: Mapping[str, int]) -> dict[str, int]:
     """Divide a task queue's slots among the schedulers in proportion to their demand.
 
