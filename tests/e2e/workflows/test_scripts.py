@@ -137,6 +137,15 @@ def test_script_imports_from_the_root_and_follows_edits_of_the_module(terminal: 
     assert results == ["1\n", "22\n"]
 
 
+def test_script_may_have_the_name_of_a_standard_module(terminal: Terminal) -> None:
+    script = "from snakemake.shell import shell\nshell('test -d {snakemake.resources.tmpdir} && echo yes > out')"
+    task = {"script": "scripts/selectors.py", "outputs": ["out"]}
+    files = {"scripts/selectors.py": script, "scripts/random.py": "raise SystemExit('is a script')"}
+    write_project(terminal, files, tasks={"a": task}, publish=["out"])
+    terminal.check_output("run", "w.yaml")
+    assert read_result(terminal, "out") == "yes\n"
+
+
 APPENDING_SCRIPTS = {
     "py": "import os; os.mkdir('plots')\n"
     "for path in [*snakemake.output[:2], *snakemake.log]: open(path, 'a').write('new')",

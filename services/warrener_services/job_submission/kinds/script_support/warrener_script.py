@@ -1,6 +1,7 @@
 """Gives a Python script the `snakemake` object that Snakemake's documentation describes, and runs it.
 
 The job's own Python runs this module. It must work with Python 3.7, and may import only the standard library.
+`subprocess` and `tempfile` are imported only when needed, because they take longer than a short script.
 """
 
 # ruff: noqa: PTH100, PTH103, PTH106, PTH107, PTH109, PTH113, PTH114, PTH118, PTH120, PTH123, PTH207 - pathlib is slow to import
@@ -11,9 +12,7 @@ import json
 import os
 import shlex
 import string
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -64,7 +63,7 @@ class Snakemake:
         self.log = _build_files(values["log"])
         self.params = _build_values(values["params"])
         self.wildcards = _build_values(values["wildcards"])
-        self.resources = _build_values({**values["resources"], "tmpdir": tempfile.gettempdir()})
+        self._resources = values["resources"]
         self.threads = values["threads"]
         self.rule = values["rule"]
         self.scriptdir = os.path.dirname(os.path.join(directory, values["script"]))
@@ -73,6 +72,11 @@ class Snakemake:
             self.config = values["config"]
 
     def __getattr__(self, name: str) -> Any:
+        if name == "resources":
+            import tempfile
+
+            self.resources = _build_values({**self._resources, "tmpdir": tempfile.gettempdir()})
+            return self.resources
         if name == "config":  # `hasattr` and `getattr` would hide an AttributeError.
             raise RuntimeError(
                 "snakemake.config is not available: the task has `config: false`, or its script did not mention the "
@@ -136,6 +140,8 @@ def shell(command: str, *args: Any, iterable: bool = False, read: bool = False, 
     Raises:
         subprocess.CalledProcessError: If the command fails.
     """
+    import subprocess
+
     caller = sys._getframe(1)  # noqa: SLF001 - this function is documented
     variables = {**caller.f_globals, **caller.f_locals, **values}
     argv = ["bash", "-euo", "pipefail", "-c", _CommandFormatter().vformat(command, args, variables)]
@@ -145,6 +151,8 @@ def shell(command: str, *args: Any, iterable: bool = False, read: bool = False, 
 
 
 def _iter_output(argv: list[str]) -> Iterator[str]:
+    import subprocess
+
     with subprocess.Popen(argv, text=True, stdout=subprocess.PIPE) as process:  # noqa: S603
         for line in process.stdout or ():
             yield line.rstrip("\n")
@@ -215,10 +223,22 @@ def _prepare_files(values: dict[str, Any]) -> None:
         os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
 
 
+def _hides_standard_modules(directory: str) -> bool:
+    """Return whether a module in a directory may have the name of one in the standard library."""
+    try:
+        names = {name.partition(".")[0] for name in os.listdir(directory)}  # noqa: PTH208
+    except OSError:
+        return True
+    return not names.isdisjoint(getattr(sys, "stdlib_module_names", names))
+
+
 def _prepare_process(values: dict[str, Any], *, is_first_process: bool) -> Snakemake:
     """Prepare the process in which the user's code runs, and return its object."""
     directory = os.environ[_DIRECTORY_VARIABLE]
     snakemake = Snakemake(values, directory)
+    if _hides_standard_modules(snakemake.scriptdir):  # Under Snakemake too, `select.py` can import `subprocess`.
+        __import__("subprocess")
+        __import__("tempfile")
     if is_first_process:  # The processes that it spawns inherit the search path.
         roots = [os.path.normpath(os.path.join(directory, root)) for root in values["import_roots"]]
         sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != _OWN_DIR), _OWN_DIR, *roots]
