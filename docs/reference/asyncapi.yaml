@@ -4490,6 +4490,13 @@ components:
           maxItems: 10000
           title: Dropped Drivers
           type: array
+        paused_runs:
+          items:
+            pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          maxItems: 10000
+          title: Paused Runs
+          type: array
         limit:
           anyOf:
           - $ref: '#/components/schemas/WorkerSlotLimit'

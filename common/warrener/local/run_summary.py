@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from warrener.api.descriptions.job_locations import format_job, format_partial_output
 from warrener.api.descriptions.task_display import (
@@ -109,8 +110,7 @@ class RunSummary:
             some calls have failed without failing their workflow function.
         published: The absolute paths or URLs of the files that the run published.
         failure: The first failure, if the run failed because of a task.
-        warnings: The warnings of tasks that succeeded, each after the name of its task. Of a map, the first thousand
-            items that succeeded are considered.
+        warnings: The warnings of tasks that succeeded, each after the name of its task.
         leftovers: The absolute paths of the first few files among the results that the run did not produce.
         leftover_count: The number of all such files.
         pilots: The pilot jobs that ran its tasks.
@@ -212,6 +212,7 @@ def _group_warnings(tasks: Sequence[TaskView]) -> list[str]:
 def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> Counter[str]:
     """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
+    has_new_items = False
     noted[:0] = (task for task in run.tasks if task.role is TaskRole.PUBLISH and task.has_note)
     for task in list_own_tasks(run):
         if task.role in BUILD_ROLES:
@@ -221,13 +222,15 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
             continue
         noted += [task] if task.has_note and task.state is TaskState.SUCCEEDED else []
         counts["not started"] += task.items.size - sum(task.items.counts.values())
-        if task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached:
-            page = client.list_tasks(run.id, group=task.name, state=[TaskState.SUCCEEDED], limit=1_000)
-            noted += (item for item in page.tasks if item.has_note)
+        has_new_items |= task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached
         for state, number in task.items.counts.items():
             counts[_COUNT_LABELS.get(TaskState(state), "not started")] += number
         counts["ran"] -= task.items.cached
         counts["cached"] += task.items.cached
+    if has_new_items:
+        listed = {task.n for task in run.tasks}
+        succeeded = list_all_tasks(client, run.id, state=[TaskState.SUCCEEDED], has_note=True)
+        noted += (item for item in succeeded if item.n not in listed)
     return counts
 
 
@@ -241,12 +244,12 @@ def _count_task(task: TaskView, noted: list[TaskView]) -> Counter[str]:
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
 
 
-def list_all_tasks(client: Client, run: str) -> list[TaskView]:
-    """Return all tasks of a run."""
-    page = client.list_tasks(run, limit=1_000)
+def list_all_tasks(client: Client, run: str, **filters: Any) -> list[TaskView]:
+    """Return all tasks of a run, or those that match some filters of `Client.list_tasks`."""
+    page = client.list_tasks(run, limit=1_000, **filters)
     items = [*page.tasks]
     while page.next is not None:
-        page = client.list_tasks(run, after=page.next, limit=1_000)
+        page = client.list_tasks(run, after=page.next, limit=1_000, **filters)
         items += page.tasks
     return items
 

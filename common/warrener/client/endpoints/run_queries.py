@@ -153,6 +153,7 @@ class RunQueryApi(ClientApiBase):
         since: str | None = None,
         limit: int = 100,
         search: str = "",
+        has_note: bool = False,
         wait_reason: bool = False,
         results: bool = False,
         sort: TaskSortOrder | None = None,
@@ -168,6 +169,7 @@ class RunQueryApi(ClientApiBase):
             since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
             limit: The maximum number of tasks.
             search: List only the tasks whose name contains this text, in any case.
+            has_note: List only the tasks that have succeeded with a warning.
             wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
             results: Put the outputs of the first 100 succeeded tasks into the page's `results`.
             sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
@@ -187,6 +189,7 @@ class RunQueryApi(ClientApiBase):
             since=since,
             limit=limit,
             search=search or None,
+            has_note=has_note or None,
             wait_reason=wait_reason or None,
             results=results or None,
             sort=sort,

@@ -73,6 +73,7 @@ class ListTasksRequest(RequestModel):
     search: Annotated[str, Field(max_length=300), SanitizeForStorage] = Field(
         default="", description="Only tasks whose name contains this text, in any case."
     )
+    has_note: bool = Field(default=False, description="Only tasks that have succeeded with a warning.")
     wait_reason: bool = Field(default=False, description="Whether to explain the first 100 tasks that are waiting.")
     results: bool = Field(default=False, description="Whether to add the outputs of the first 100 succeeded tasks.")
     sort: TaskSortOrder | None = Field(
@@ -99,6 +100,7 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
         request.after,
         limit=request.limit,
         search=request.search,
+        has_note=request.has_note,
     )
     if (sort := request.sort) is not None:
         if request.after is not None or request.since is not None:

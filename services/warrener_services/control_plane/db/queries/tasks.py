@@ -324,6 +324,8 @@ class TaskQueries(BaseQueries):
             query = query.where(tasks.c.changed > criteria.since)
         if criteria.search:
             query = query.where(tasks.c.name.icontains(criteria.search, autoescape=True))
+        if criteria.has_note:
+            query = query.where(tasks.c.flags.bitwise_and(int(TaskFlag.HAS_NOTE)) != 0, tasks.c.message != "")
         return query
 
     def list_adjacent(self, ref: TaskRef, limit: int, *, is_upstream: bool) -> tuple[Sequence[TaskRow], int]:

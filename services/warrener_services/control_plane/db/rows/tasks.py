@@ -336,6 +336,7 @@ class TaskFilter:
     limit: int = 100
     search: str = ""
     """A text that the name must contain, in any case."""
+    has_note: bool = False
 
 
 @dataclass(frozen=True, slots=True)
