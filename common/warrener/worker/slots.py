@@ -218,10 +218,19 @@ class SlotAllocator:
 
     def update_capacity(self) -> None:
         has_room_soon = self.running_lists and not self._waiting_slots and self.available >= 0
-        if has_room_soon or self.available >= self._waiting_slots + self._expected:
+        has_room = self.available >= self._waiting_slots + self._expected
+        if has_room_soon or (has_room and not self._is_claim_waiting()):
             self.has_capacity.set()
         else:
             self.has_capacity.clear()
+
+    def _is_claim_waiting(self) -> bool:
+        """Return whether a claimed job waits, if only for resources. Without capacity, it is soon given back."""
+        queue = next(filter(None, self._waiting.values()), None) if self._waiting_slots else None
+        if queue is None:
+            return False
+        item = queue[0]
+        return item.ref in item.batch.prefetched_claims or item.ref in item.batch.prepared
 
     def _get_required_slots(self, dispatch: Dispatch) -> int:
         # A dispatch that needs more slots than the worker has takes all of them.

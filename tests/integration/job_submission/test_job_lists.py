@@ -131,6 +131,17 @@ async def test_what_a_job_leaves_does_not_reach_the_next(patient, script):
     assert jobs.logs[1] == ""
 
 
+@pytest.mark.parametrize(("gets_slot", "outcome", "ledger"), [(True, OK, [0, 1]), (False, "returned", [])])
+async def test_list_without_a_slot_is_staged_but_starts_no_job(patient, gets_slot, outcome, ledger):
+    jobs = Jobs(patient, ["true", "true"])
+    jobs.list.may_start.clear()
+    await jobs.start()
+    await wait_until(lambda: len([*patient.site.work_dir.glob("*/record")]) == 2)
+    assert jobs.ledger == []
+    (jobs.list.may_start.set if gets_slot else jobs.list.close)()
+    assert (await jobs.finish(), jobs.ledger) == ([outcome] * 2, ledger)
+
+
 async def test_job_that_changes_its_runner_ends_the_list(patient):
     assert await Jobs(patient, ["renice -n 5 -p $PPID", "true"]).finish() == [OK, "returned"]
 

@@ -14,9 +14,9 @@ from warrener.worker.executor import AssignedAttempt
 
 
 class ListingExecutor(ScriptedExecutor):
-    """Gives each job of a list 20 ms. The job `long` ends its list."""
+    """Gives each job of a list 20 ms. The jobs in `long` end their lists."""
 
-    def __init__(self, long=None):
+    def __init__(self, long=()):
         super().__init__()
         self.lists = []
         self.ran = []
@@ -43,13 +43,14 @@ class ListingExecutor(ScriptedExecutor):
             self.ran.append(member.ref.n)
             await asyncio.sleep(0.02)
             member.started.set_result(JobHandle(member.ref, ""))
-            if member.ref.n == self._long:
+            if member.ref.n in self._long:
                 return
         job_list.on_idle()
 
 
-async def send_and_grant(scheduler, kinds):
-    await scheduler.send_dispatches(*(scheduler.make_dispatch(n, body={"kind": kind}) for n, kind in enumerate(kinds)))
+async def send_and_grant(scheduler, kinds, first=0):
+    dispatches = (scheduler.make_dispatch(n, body={"kind": kind}) for n, kind in enumerate(kinds, first))
+    await scheduler.send_dispatches(*dispatches)
     claims = await scheduler.next_claims()
     assert len(claims.claims) == len(kinds)
     await scheduler.grant(claims)
@@ -71,8 +72,36 @@ async def test_each_slot_gets_a_list_of_equal_jobs():
 
 
 @virtual_time
+async def test_next_lists_are_prepared_while_others_run_and_start_only_after_them():
+    scheduler, executor = await start_fake_scheduler(), ListingExecutor()
+    async with WorkerHarness(scheduler, executor, SITE):
+        await send_and_grant(scheduler, "a" * 6)
+        await send_and_grant(scheduler, "a" * 4, first=6)
+        await asyncio.sleep(0.05)
+        assert executor.lists == [[0, 1, 2], [3, 4, 5], [6, 7], [8, 9]]
+        assert sorted(executor.ran) == [*range(6)]
+        await asyncio.sleep(0.1)
+        assert sorted(executor.ran) == [*range(10)]
+
+
+@virtual_time
+async def test_prepared_lists_are_given_back_if_the_slots_stay_busy():
+    scheduler, executor = await start_fake_scheduler(), ListingExecutor(long=(1, 3))
+    executor.actions[1] = executor.actions[3] = lambda _: asyncio.sleep(3)
+    async with WorkerHarness(scheduler, executor, SITE):
+        await send_and_grant(scheduler, "a" * 4)
+        await send_and_grant(scheduler, "a" * 4, first=4)
+        releases = await scheduler.next_claims()
+        assert sorted(claim.n for claim in releases.claims) == [4, 5, 6, 7]
+        await scheduler.refuse(releases)
+        await asyncio.sleep(1)
+        assert len(scheduler.get_queue("dispatches.job")) == 1
+    assert sorted(executor.ran) == [0, 1, 2, 3]
+
+
+@virtual_time
 async def test_rest_of_a_list_is_released_and_requeued_behind_a_long_job():
-    scheduler, executor = await start_fake_scheduler(), ListingExecutor(long=1)
+    scheduler, executor = await start_fake_scheduler(), ListingExecutor(long=[1])
     executor.actions[1] = lambda _: asyncio.sleep(3)
     async with WorkerHarness(scheduler, executor, SITE, slots=1):
         await send_and_grant(scheduler, "aaaa")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from functools import lru_cache, partial
@@ -27,6 +28,7 @@ from warrener.model import task_queues
 from warrener.model.attempt_progress import MAX_MESSAGE_LENGTH
 from warrener.model.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.model.pools import qualify_name
+from warrener.model.resources import ONE_SLOT
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import TaskQueue
 from warrener.model.trace_ids import format_traceparent
@@ -83,7 +85,7 @@ def send_dispatches(
     seconds, or None if that is unknown.
     """
     batchable: dict[bool, list[TaskRow]] = {False: [], True: []}
-    jobs: list[TaskRow] = []
+    jobs = defaultdict[TaskQueue, list[TaskRow]](list)
     has_history = True
     long_s = LONG_TASK_DURATION.total_seconds()
     in_flight = tick.state.attempts.queue_loads[dispatched[0][0].pool_queue].in_flight if dispatched else 0
@@ -94,8 +96,8 @@ def send_dispatches(
     for row, seconds in dispatched:
         if taker is not None and not is_direct(tick, row) and _send_with_grant(tick, row, taker):
             continue
-        if _is_batchable_job(row) and _estimate_job_s(tick, row, seconds, workers) < long_s:
-            jobs.append(row)
+        if is_short_job(tick, row, seconds, workers) and (row.worker is None or row.scheduling_key.need != ONE_SLOT):
+            jobs[task_queue if row.worker is None else task_queues.get_worker_queue(row.worker)].append(row)
             continue
         if (
             _is_batchable_call(row)
@@ -119,13 +121,19 @@ def send_dispatches(
     for group in filter(None, batchable.values()):
         for batch in _split_into_batches(tick.state, group, len(workers), has_history=has_history):
             send_batch(tick, batch, task_queue)
-    if jobs:
-        _send_jobs(tick, jobs, task_queue, job_batch_size, get_max_job_batch_size(workers))
+    max_size = get_max_job_batch_size(workers)
+    for queue, rows in jobs.items():
+        _send_jobs(tick, rows, queue, job_batch_size if queue == task_queue else max_size, max_size)
 
 
 def get_max_job_batch_size(workers: Sequence[WorkerRecord]) -> int:
     """Return the most jobs in a message, which is a list for each slot. A worker would give back any more."""
     return min(MAX_BATCH_SIZE, MAX_LIST_SIZE * max([1, *(worker.slots for worker in workers)]))
+
+
+def is_short_job(tick: Tick, row: TaskRow, seconds: float | None, workers: Sequence[WorkerRecord]) -> bool:
+    """Return whether a task with this expected run time may share a message, and a list, with other jobs."""
+    return _is_batchable_job(row) and _estimate_job_s(tick, row, seconds, workers) < LONG_TASK_DURATION.total_seconds()
 
 
 def _estimate_job_s(tick: Tick, row: TaskRow, seconds: float | None, workers: Sequence[WorkerRecord]) -> float:
@@ -164,7 +172,7 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
 
 
 def _is_batchable_call(row: TaskRow) -> bool:
-    return row.kind == TaskKind.CALL and _can_share_message(row)
+    return row.kind == TaskKind.CALL and row.worker is None and _can_share_message(row)
 
 
 def _is_batchable_job(row: TaskRow) -> bool:
@@ -175,7 +183,7 @@ def _is_batchable_job(row: TaskRow) -> bool:
 
 
 def _can_share_message(row: TaskRow) -> bool:
-    return row.slots == 1 and row.worker is None and not row.policy.once
+    return row.slots == 1 and not row.policy.once
 
 
 def _send_jobs(tick: Tick, jobs: Sequence[TaskRow], task_queue: TaskQueue, batch_size: int, max_size: int) -> None:

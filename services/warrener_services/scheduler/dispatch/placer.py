@@ -3,6 +3,9 @@
 A task that any worker can run goes to the shared broker queue. That is the cheapest option, and a dead worker cannot
 delay it. Other tasks are assigned greedily to specific workers, in scheduling order. Afterwards the placement strategy
 may find a cheaper assignment for the same tasks.
+
+A short job that requests resources takes further such jobs along once no worker has capacity left. They run after it,
+in its list, and keep the worker overbooked until they have ended or the worker has given them back.
 """
 
 from __future__ import annotations
@@ -10,13 +13,16 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property
+from operator import attrgetter
 from typing import NamedTuple
 
 import structlog
 
 from warrener.core.errors import describe_error
+from warrener.messages.dispatches import MAX_LIST_SIZE
 from warrener.model.ids import WorkerName
 from warrener.model.pools import PoolQueue
 from warrener.model.resources import NO_RESOURCES, ONE_SLOT, get_cache_keys
@@ -33,6 +39,7 @@ from warrener.scheduling.placement.strategies import (
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch import reservations
+from warrener_services.scheduler.dispatch.batches import is_short_job
 from warrener_services.scheduler.dispatch.drivers import build_driver_affinity
 from warrener_services.scheduler.dispatch.placement_inputs import (
     build_base_candidate,
@@ -79,6 +86,12 @@ class PlacementFailure(NamedTuple):
     reason: WaitReason
     candidate: PlacementCandidate
     is_task_specific: bool = False
+
+
+@dataclass(slots=True)
+class _PlacedList:
+    worker: WorkerName
+    size: int = 1
 
 
 def _find_obstacle(capacity: FreeCapacity, candidate: PlacementCandidate) -> WaitReason:
@@ -132,6 +145,7 @@ class TaskPlacer:
         self._shared: list[TaskRow] = []
         self._chosen: list[tuple[TaskRow, PlacementCandidate, int, int]] = []
         self._blocked: list[IdenticalTaskGroup] = []
+        self._lists = defaultdict[SchedulingKey, list[_PlacedList]](list)
 
     def can_use_shared_queue(self, row: TaskRow, scheduling_key: SchedulingKey, seconds: float | None) -> bool:
         """Return whether a task with this expected run time may go to the broker queue that all workers share."""
@@ -195,6 +209,9 @@ class TaskPlacer:
             row, base, seconds, is_owed=self._budget.get_reserved_free(scheduling_key.task_class) > 0
         )
         found = capacity.find_cheapest(candidate)
+        is_listable = self._is_listable(row, candidate, seconds)
+        if found is None and is_listable and (worker := self._join_list(scheduling_key)) is not None:
+            return worker
         if found is None:
             ready_queue.eligible_fraction, ready_queue.max_concurrent_slots = self._estimate_eligible_slots(
                 capacity, candidate._replace(inputs=()) if scheduling_key.run else base
@@ -217,7 +234,25 @@ class TaskPlacer:
             )
         capacity.allocate(candidate, found[0])
         self._chosen.append((row, candidate, *found))
-        return WorkerName(capacity.cost_table.nodes[found[0]].worker)
+        node = capacity.cost_table.nodes[found[0]]
+        if is_listable and node.gap is None:
+            self._lists[scheduling_key].append(_PlacedList(WorkerName(node.worker)))
+        return WorkerName(node.worker)
+
+    def _join_list(self, scheduling_key: SchedulingKey) -> WorkerName | None:
+        """Add a job to the shortest list that this pass has begun, and return its worker, unless all are full."""
+        shortest = min(self._lists[scheduling_key], key=attrgetter("size"), default=None)
+        if shortest is None or shortest.size == MAX_LIST_SIZE:
+            return None
+        shortest.size += 1
+        return shortest.worker
+
+    def _is_listable(self, row: TaskRow, candidate: PlacementCandidate, seconds: float | None) -> bool:
+        """Return whether a task is a short job that fits wherever another with its scheduling key does."""
+        has_own_rules = candidate.affinity_costs or candidate.inputs or candidate.prefer or row.site
+        return (
+            candidate.need != ONE_SLOT and not has_own_rules and is_short_job(self._tick, row, seconds, self._workers)
+        )
 
     def has_capacity(self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None) -> bool:
         """Return whether an eligible worker has capacity for a task, also by a reservation or in its gap."""

@@ -8,6 +8,7 @@ from warrener.core.errors import FailureCause
 from warrener.messages.dispatches import ClaimRejection
 from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener.model.ids import get_run_shard
+from warrener.model.resources import ONE_SLOT
 from warrener.model.site_location import SiteLocation
 from warrener.model.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener_services.control_plane.db.rows.tasks import TaskRow
@@ -219,3 +220,5 @@ def _release(tick: Tick, message: ClaimBatch, claim: AttemptClaim) -> None:
         started_at=None,
         due_at=tick.config.get_dispatch_due_time(tick.now, is_shared=True),
     )
+    if row.scheduling_key.need != ONE_SLOT:  # Its dispatch is in one worker's queue, and not every other would fit.
+        requeue(tick, row, "its worker had no room for it", counts=False)

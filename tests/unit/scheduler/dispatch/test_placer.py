@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
+from warrener.messages.heartbeats import HostAttributes
 from warrener.model.alerts import AlertKind
 from warrener.model.ids import RunId
 from warrener.model.task_kinds import TaskKind
@@ -94,6 +95,31 @@ def test_claim_is_refused_if_worker_attributes_changed_since_dispatch(cluster: C
     cluster.add_worker("gpu")
     cluster.run_for(3)
     assert not cluster.starts
+
+
+def submit_short_jobs(count: int) -> tuple[SchedulerHarness, FakeWorker, RunId]:
+    """Submit jobs that each need all cores of the only worker, which has recently completed many."""
+    harness, worker = SchedulerHarness(), FakeWorker("a", TaskKind.JOB, slots=2)
+    attributes = HostAttributes(cores=2, memory_mib=1024)
+    harness.workers[worker.name] = worker
+    harness.deliver(worker.heartbeat(attributes=attributes, digest=attributes.digest))
+    harness.engine.state.attempts.queue_loads["job"].per_second = 100
+    tasks = {f"t{n}": job(resources={"cpus": 2}, expected_duration="5ms") for n in range(count)}
+    return harness, worker, harness.submit(tasks)
+
+
+def test_short_job_with_resources_takes_a_list_of_others_to_its_worker() -> None:
+    harness, _, _ = submit_short_jobs(40)
+    assert [(queue, len(names)) for queue, names, _ in harness.routes] == [("worker.a", 16)]
+
+
+def test_listed_job_with_resources_is_placed_again_when_its_worker_gives_it_back() -> None:
+    harness, worker, run = submit_short_jobs(3)
+    harness.deliver(worker.claim(*harness.dispatches))
+    harness.deliver(worker.release(worker.grants[2]))
+    row = harness.get_task(run, worker.grants[2].n)
+    assert (row.state, row.requeues, row.tries) == (TaskState.READY, 0, 0)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize(

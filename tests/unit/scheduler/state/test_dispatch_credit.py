@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from datetime import timedelta
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,12 +14,14 @@ from warrener_services.scheduler.state.dispatch_credit import (
     LONG_TASK_DURATION,
     MAX_BATCH_SIZE,
     PREFETCH_WINDOW,
+    DispatchCredit,
     UnreservedSlotShare,
     choose_next_scheduler,
     compute_batch_size,
     compute_credit,
     divide_slots,
     divide_strict_slots,
+    round_to_messages,
     smooth_rate,
 )
 
@@ -115,6 +118,11 @@ def test_batch_is_never_empty_or_oversized(dispatches: int, workers: int, mean_s
     elif size > 1:
         assert math.ceil(dispatches / size) >= min(dispatches, max(workers, 1)) / 2  # Most workers get something to do.
         assert size * timedelta(seconds=mean_s) <= FREE_SOON_WINDOW
+
+
+@pytest.mark.parametrize(("total", "long", "expected"), [(70, 2, 64), (31, 2, 31), (40, 36, 40)])
+def test_prefetch_of_jobs_ends_with_a_full_message(total: int, long: int, expected: int) -> None:
+    assert round_to_messages(DispatchCredit(total, long, 0), 32) == (expected, long, 0)
 
 
 def test_dispatches_are_not_batched_when_workers_outnumber_them() -> None:
