@@ -47,6 +47,12 @@ def test_worker_rejects_what_is_not_on_the_allow_list(kind, body):
         check_dispatch(dispatch.model_copy(update={"is_confined": True}))
 
 
+def test_confined_worker_may_check_the_trace_of_a_cached_result():
+    body = {FILES_FIELD: {"queries": [{"kind": "trace", "n": 1, "trace": "x"}, {"job": JOB}]}}
+    dispatch = Dispatch(run="0" * 16, n=0, attempt=1, task_name="t", workflow="w", task_kind="job", body=body)
+    assert check_dispatch(dispatch.model_copy(update={"is_confined": True})) is None
+
+
 @pytest.mark.parametrize(
     "task",
     [

@@ -83,7 +83,8 @@ def check_dispatch(dispatch: Dispatch) -> None:
     if not dispatch.is_confined:
         return
     request = dispatch.body.get(FILES_FIELD)
-    for body in [dispatch.body] if request is None else [query["job"] for query in request.get("queries", ())]:
+    queries = () if request is None else request.get("queries", ())
+    for body in [dispatch.body] if request is None else [query["job"] for query in queries if "job" in query]:
         if reason := find_host_requirement(dispatch.task_kind, body):
             raise build_confinement_error(reason)
     if TEMPLATE_OPEN in str(dispatch.body.get("container")):  # The dispatch is rendered, so this is part of a path.
