@@ -788,14 +788,14 @@ components:
           messageType: restart/1
           bindingVersion: 0.3.0
     run-file-request:
-      name: run-file-request/1
+      name: run-file-request/2
       summary: A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/RunFileRequest'
       bindings:
         amqp:
-          messageType: run-file-request/1
+          messageType: run-file-request/2
           bindingVersion: 0.3.0
     run-file:
       name: run-file/1
@@ -993,6 +993,31 @@ components:
       - subject
       - text
       title: AlertMessage
+      type: object
+    AnswerQueries:
+      description: Answers the first few of some queries.
+      properties:
+        kind:
+          const: inputs
+          default: inputs
+          title: Kind
+          type: string
+        queries:
+          items:
+            oneOf:
+            - $ref: '#/components/schemas/TraceQuery'
+            - $ref: '#/components/schemas/DigestQuery'
+            - $ref: '#/components/schemas/ChangeQuery'
+            - $ref: '#/components/schemas/LinkedQuery'
+            - $ref: '#/components/schemas/StartQuery'
+            - $ref: '#/components/schemas/TouchQuery'
+            - $ref: '#/components/schemas/TotalSizeQuery'
+          maxItems: 200
+          title: Queries
+          type: array
+      required:
+      - queries
+      title: AnswerQueries
       type: object
     AttemptClaim:
       description: 'A worker''s request for a scheduler''s permission to run an attempt that it has received.
@@ -1371,6 +1396,88 @@ components:
       - runs
       title: CancelRunsMessage
       type: object
+    ChangeQuery:
+      description: Asks only for a `change`. The upstream outputs among the `recorded` files take the place of `layers`.
+      properties:
+        kind:
+          const: change
+          default: change
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        time_s:
+          maximum: 1000000000000.0
+          minimum: -1000000000000.0
+          title: Time S
+          type: number
+        recorded:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        has_side_effects:
+          default: false
+          title: Has Side Effects
+          type: boolean
+        lacks_script_files:
+          default: false
+          title: Lacks Script Files
+          type: boolean
+        has_narrow_inputs:
+          default: false
+          title: Has Narrow Inputs
+          type: boolean
+        chain:
+          anyOf:
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Chain
+        attempt:
+          default: ''
+          pattern: ^[\w-]{0,100}$
+          title: Attempt
+          type: string
+      required:
+      - n
+      - job
+      - time_s
+      title: ChangeQuery
+      type: object
     ClaimBatch:
       description: 'A worker''s requests for permission to run attempts, sent together to the shard of the first attempt.
 
@@ -1539,6 +1646,11 @@ components:
 
         The `layers` of the request are the manifests to keep. If one with `is_direct` is missing, no content is deleted.'
       properties:
+        kind:
+          const: clean
+          default: clean
+          title: Kind
+          type: string
         runs:
           maxProperties: 20000
           patternProperties:
@@ -1601,6 +1713,53 @@ components:
       - task_queue
       - ago_s
       title: DeletedQueueNotice
+      type: object
+    DigestQuery:
+      description: Asks for the digests of what a job would read.
+      properties:
+        kind:
+          const: digest
+          default: digest
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+      required:
+      - n
+      - job
+      title: DigestQuery
       type: object
     DirectoryEntry:
       description: 'An entry of a directory. Only a `file` can be downloaded, which may be a symbolic link to another one.
@@ -2117,6 +2276,103 @@ components:
       - expired
       title: FailureCause
       type: string
+    FetchFile:
+      description: 'Brings a file into the site''s store.
+
+
+        With `piece`, a worker then sends `size_bytes` of it from `start` to `PUT /api/v1/uploads/pieces/PIECE`, and
+
+        responds with how many it has sent.'
+      properties:
+        kind:
+          const: fetch
+          default: fetch
+          title: Kind
+          type: string
+        path:
+          maxLength: 4096
+          title: Path
+          type: string
+        key:
+          maxLength: 200
+          title: Key
+          type: string
+        piece:
+          anyOf:
+          - pattern: ^[0-9a-z]{1,32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Piece
+        start:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Start
+          type: integer
+        size_bytes:
+          default: 0
+          maximum: 33554432
+          minimum: 0
+          title: Size Bytes
+          type: integer
+        is_preview:
+          default: false
+          title: Is Preview
+          type: boolean
+      required:
+      - path
+      - key
+      title: FetchFile
+      type: object
+    FindDeleted:
+      description: Lists the tasks of those layers whose temporary outputs have been deleted.
+      properties:
+        kind:
+          const: deleted
+          default: deleted
+          title: Kind
+          type: string
+      title: FindDeleted
+      type: object
+    FindFile:
+      description: Describes a file among those of the request's layers, or returns a page of that directory.
+      properties:
+        kind:
+          const: find
+          default: find
+          title: Kind
+          type: string
+        path:
+          maxLength: 4096
+          title: Path
+          type: string
+        start:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Start
+          type: integer
+      required:
+      - path
+      title: FindFile
+      type: object
+    ForecastPublishing:
+      description: Returns as `page` what publishing the files of the layers would do to earlier results.
+      properties:
+        kind:
+          const: forecast
+          default: forecast
+          title: Kind
+          type: string
+        forecast:
+          additionalProperties: true
+          title: Forecast
+          type: object
+      required:
+      - forecast
+      title: ForecastPublishing
+      type: object
     FreedSpace:
       maxItems: 4
       minItems: 4
@@ -2862,121 +3118,6 @@ components:
       - n
       title: InputDigests
       type: object
-    InputQuery:
-      description: A request for the digests of what a job would read.
-      properties:
-        n:
-          maximum: 2147483647
-          minimum: -2147483647
-          title: N
-          type: integer
-        job:
-          additionalProperties: true
-          default: {}
-          title: Job
-          type: object
-        trace:
-          default: ''
-          maxLength: 4000
-          pattern: ^[ -~]*$
-          title: Trace
-          type: string
-        expected:
-          anyOf:
-          - $ref: '#/components/schemas/TaskFiles'
-          - type: 'null'
-          default: null
-        after:
-          default: []
-          items:
-            maximum: 2147483647
-            minimum: -2147483647
-            type: integer
-          maxItems: 200
-          title: After
-          type: array
-        layers:
-          default: []
-          items:
-            $ref: '#/components/schemas/Layer'
-          maxItems: 4000
-          title: Layers
-          type: array
-        is_fast:
-          default: false
-          title: Is Fast
-          type: boolean
-        time_s:
-          anyOf:
-          - maximum: 1000000000000.0
-            minimum: -1000000000000.0
-            type: number
-          - type: 'null'
-          default: null
-          title: Time S
-        recorded:
-          anyOf:
-          - $ref: '#/components/schemas/TaskFiles'
-          - type: 'null'
-          default: null
-        is_linked:
-          default: false
-          title: Is Linked
-          type: boolean
-        has_side_effects:
-          default: false
-          title: Has Side Effects
-          type: boolean
-        lacks_script_files:
-          default: false
-          title: Lacks Script Files
-          type: boolean
-        has_narrow_inputs:
-          default: false
-          title: Has Narrow Inputs
-          type: boolean
-        chain:
-          anyOf:
-          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Chain
-        attempt:
-          default: ''
-          pattern: ^[\w-]{0,100}$
-          title: Attempt
-          type: string
-        is_size_only:
-          default: false
-          title: Is Size Only
-          type: boolean
-        touch:
-          anyOf:
-          - $ref: '#/components/schemas/TouchRequest'
-          - type: 'null'
-          default: null
-        needs_total_size:
-          default: false
-          title: Needs Total Size
-          type: boolean
-        task:
-          default: ''
-          maxLength: 1000
-          title: Task
-          type: string
-        planned:
-          default: []
-          items:
-            maxLength: 4096
-            type: string
-          maxItems: 2000
-          title: Planned
-          type: array
-      required:
-      - n
-      title: InputQuery
-      type: object
     Layer:
       maxItems: 3
       minItems: 2
@@ -3010,6 +3151,118 @@ components:
       - seq
       - attempts
       title: LeaseExtension
+      type: object
+    LinkedQuery:
+      description: Asks for the digests of a job in a linked run. They are the `recorded` ones if nothing has changed.
+      properties:
+        kind:
+          const: linked
+          default: linked
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        time_s:
+          maximum: 1000000000000.0
+          minimum: -1000000000000.0
+          title: Time S
+          type: number
+        recorded:
+          $ref: '#/components/schemas/TaskFiles'
+        has_side_effects:
+          default: false
+          title: Has Side Effects
+          type: boolean
+        lacks_script_files:
+          default: false
+          title: Lacks Script Files
+          type: boolean
+        has_narrow_inputs:
+          default: false
+          title: Has Narrow Inputs
+          type: boolean
+        chain:
+          anyOf:
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Chain
+        attempt:
+          default: ''
+          pattern: ^[\w-]{0,100}$
+          title: Attempt
+          type: string
+      required:
+      - n
+      - job
+      - time_s
+      - recorded
+      title: LinkedQuery
+      type: object
+    ListFiles:
+      description: Returns a page of the files in each of the layers, which may also be manifests of inputs.
+      properties:
+        kind:
+          const: list
+          default: list
+          title: Kind
+          type: string
+        start:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Start
+          type: integer
+      title: ListFiles
+      type: object
+    ListItems:
+      description: Returns a page of the glob or the files that list the items of a map.
+      properties:
+        kind:
+          const: items
+          default: items
+          title: Kind
+          type: string
+        listing:
+          additionalProperties: true
+          title: Listing
+          type: object
+      required:
+      - listing
+      title: ListItems
       type: object
     ListedFile:
       maxItems: 4
@@ -3142,6 +3395,31 @@ components:
       - offset
       - text
       title: LogChunk
+      type: object
+    MeasureSite:
+      description: Returns as `freed` what some runs keep, and as `size_bytes` the size of the largest disk.
+      properties:
+        kind:
+          const: measure
+          default: measure
+          title: Kind
+          type: string
+        owners:
+          maxProperties: 20000
+          patternProperties:
+            ^[0-9a-hjkmnp-tv-z]{16}$:
+              maximum: 2147483647
+              minimum: -2147483647
+              type: integer
+          title: Owners
+          type: object
+        has_shared:
+          title: Has Shared
+          type: boolean
+      required:
+      - owners
+      - has_shared
+      title: MeasureSite
       type: object
     MembershipUpdate:
       description: The status of gossip members. If `full` is true, it lists all members, and otherwise only those that
@@ -3573,6 +3851,28 @@ components:
       - kind
       title: QueuesDeclared
       type: object
+    RememberPages:
+      description: Only keeps pages of layers in memory, for requests whose layers do not fit into one message.
+      properties:
+        kind:
+          const: remember
+          default: remember
+          title: Kind
+          type: string
+        pages:
+          maxProperties: 1
+          patternProperties:
+            ^[0-9a-f]{64}$:
+              items:
+                $ref: '#/components/schemas/Layer'
+              maxItems: 4000
+              type: array
+          title: Pages
+          type: object
+      required:
+      - pages
+      title: RememberPages
+      type: object
     ReportBatch:
       description: 'A batch of reports from one worker.
 
@@ -3858,18 +4158,7 @@ components:
       required:
       - kind
     RunFileRequest:
-      description: "A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.\n\
-        \n- `find` describes the file `path` among the files of `layers`, or returns a page of that directory.\n- `fetch`\
-        \ brings that file into the site's store. With `piece`, a worker then sends `size_bytes` of it from `start`\n  to\
-        \ `PUT /api/v1/uploads/pieces/PIECE`, and responds with how many it has sent.\n- `view` makes the directory of `run`\
-        \ show the files of `layers`.\n- `list` returns a page of the files in each of `layers`, which may also be manifests\
-        \ of inputs.\n- `inputs` answers the first few `queries`.\n- `items` returns a page of the glob or the files that\
-        \ list the items of a map.\n- `deleted` lists the tasks of those layers whose temporary outputs have been deleted.\n\
-        - `forecast` returns as `page` what publishing the files of `layers` would do to earlier results.\n- `survey` lists\
-        \ the runs that have directories at the worker's site or on its job host.\n- `clean` deletes what `cleanup` allows.\n\
-        - `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`, and as `size_bytes`\n\
-        \  the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents of `layers`.\n-\
-        \ `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message."
+      description: A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
       properties:
         to:
           default: ''
@@ -3893,8 +4182,8 @@ components:
           title: Project
           type: string
         kind:
-          const: run-file-request/1
-          default: run-file-request/1
+          const: run-file-request/2
+          default: run-file-request/2
           title: Kind
           type: string
         token:
@@ -3908,28 +4197,35 @@ components:
           title: Id
           type: string
         action:
-          enum:
-          - find
-          - fetch
-          - view
-          - list
-          - inputs
-          - items
-          - deleted
-          - forecast
-          - survey
-          - clean
-          - measure
-          - remember
+          discriminator:
+            mapping:
+              clean: '#/components/schemas/CleanupOrder'
+              deleted: '#/components/schemas/FindDeleted'
+              fetch: '#/components/schemas/FetchFile'
+              find: '#/components/schemas/FindFile'
+              forecast: '#/components/schemas/ForecastPublishing'
+              inputs: '#/components/schemas/AnswerQueries'
+              items: '#/components/schemas/ListItems'
+              list: '#/components/schemas/ListFiles'
+              measure: '#/components/schemas/MeasureSite'
+              remember: '#/components/schemas/RememberPages'
+              survey: '#/components/schemas/SurveySite'
+              view: '#/components/schemas/UpdateView'
+            propertyName: kind
+          oneOf:
+          - $ref: '#/components/schemas/FindFile'
+          - $ref: '#/components/schemas/FetchFile'
+          - $ref: '#/components/schemas/UpdateView'
+          - $ref: '#/components/schemas/ListFiles'
+          - $ref: '#/components/schemas/RememberPages'
+          - $ref: '#/components/schemas/SurveySite'
+          - $ref: '#/components/schemas/CleanupOrder'
+          - $ref: '#/components/schemas/MeasureSite'
+          - $ref: '#/components/schemas/AnswerQueries'
+          - $ref: '#/components/schemas/ListItems'
+          - $ref: '#/components/schemas/FindDeleted'
+          - $ref: '#/components/schemas/ForecastPublishing'
           title: Action
-          type: string
-        run:
-          anyOf:
-          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Run
         run_site:
           default: ''
           maxLength: 67108864
@@ -3942,98 +4238,11 @@ components:
           maxItems: 4000
           title: Layers
           type: array
-        pages:
-          default: {}
-          maxProperties: 1
-          patternProperties:
-            ^[0-9a-f]{64}$:
-              items:
-                $ref: '#/components/schemas/Layer'
-              maxItems: 4000
-              type: array
-          title: Pages
-          type: object
-        path:
-          default: ''
-          maxLength: 4096
-          title: Path
-          type: string
-        start:
-          default: 0
-          maximum: 1125899906842624
-          minimum: 0
-          title: Start
-          type: integer
-        size_bytes:
-          default: 0
-          maximum: 33554432
-          minimum: 0
-          title: Size Bytes
-          type: integer
-        key:
-          default: ''
-          maxLength: 200
-          title: Key
-          type: string
-        piece:
-          anyOf:
-          - pattern: ^[0-9a-z]{1,32}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Piece
-        is_preview:
-          default: false
-          title: Is Preview
-          type: boolean
-        queries:
-          default: []
-          items:
-            $ref: '#/components/schemas/InputQuery'
-          maxItems: 200
-          title: Queries
-          type: array
-        listing:
-          anyOf:
-          - additionalProperties: true
-            type: object
-          - type: 'null'
-          default: null
-          title: Listing
         code_address:
           anyOf:
           - $ref: '#/components/schemas/UploadDownloadLink'
           - type: 'null'
           default: null
-        cleanup:
-          anyOf:
-          - $ref: '#/components/schemas/CleanupOrder'
-          - type: 'null'
-          default: null
-        owners:
-          default: {}
-          maxProperties: 20000
-          patternProperties:
-            ^[0-9a-hjkmnp-tv-z]{16}$:
-              maximum: 2147483647
-              minimum: -2147483647
-              type: integer
-          title: Owners
-          type: object
-        umask:
-          anyOf:
-          - maximum: 511
-            minimum: 0
-            type: integer
-          - type: 'null'
-          default: null
-          title: Umask
-        group:
-          default: -1
-          maximum: 4294967296
-          minimum: -1
-          title: Group
-          type: integer
       required:
       - action
       - kind
@@ -4794,6 +5003,66 @@ components:
       - info
       title: Severity
       type: string
+    StartQuery:
+      description: Asks for `copied_bytes`, and whether a job could start. It may have templates and missing inputs.
+      properties:
+        kind:
+          const: start
+          default: start
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        task:
+          maxLength: 1000
+          title: Task
+          type: string
+        planned:
+          default: []
+          items:
+            maxLength: 4096
+            type: string
+          maxItems: 2000
+          title: Planned
+          type: array
+      required:
+      - n
+      - job
+      - task
+      title: StartQuery
+      type: object
     StateChangeEvent:
       description: A state change of a run or, if `n` is set, of a task.
       properties:
@@ -5097,6 +5366,16 @@ components:
       - results
       title: SubmitReply
       type: object
+    SurveySite:
+      description: Lists the runs that have directories at the worker's site or on its job host.
+      properties:
+        kind:
+          const: survey
+          default: survey
+          title: Kind
+          type: string
+      title: SurveySite
+      type: object
     TargetJobReport:
       description: An attempt's job at a remote or batch target. If the attempt has ended, `queued` means that the job never
         ran.
@@ -5187,6 +5466,108 @@ components:
       - driver
       title: TaskKind
       type: string
+    TotalSizeQuery:
+      description: Asks for `size_bytes`.
+      properties:
+        kind:
+          const: total_size
+          default: total_size
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+      required:
+      - n
+      - job
+      title: TotalSizeQuery
+      type: object
+    TouchQuery:
+      description: Asks for the `problem` that would keep a job's outputs from being accepted.
+      properties:
+        kind:
+          const: touch
+          default: touch
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        task:
+          maxLength: 1000
+          title: Task
+          type: string
+        touch:
+          $ref: '#/components/schemas/TouchRequest'
+      required:
+      - n
+      - job
+      - task
+      - touch
+      title: TouchQuery
+      type: object
     TouchRequest:
       description: Tells a worker to accept the existing outputs of a job, and not to start it. See `touched_outputs`.
       properties:
@@ -5241,6 +5622,71 @@ components:
       - is_named
       - results_dir
       title: TouchRequest
+      type: object
+    TraceQuery:
+      description: Asks whether the `InputDigests.trace` of a cached result still holds.
+      properties:
+        kind:
+          const: trace
+          default: trace
+          title: Kind
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: -2147483647
+          title: N
+          type: integer
+        expected:
+          $ref: '#/components/schemas/TaskFiles'
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
+        trace:
+          maxLength: 4000
+          pattern: ^[ -~]*$
+          title: Trace
+          type: string
+      required:
+      - n
+      - expected
+      - trace
+      title: TraceQuery
+      type: object
+    UpdateView:
+      description: Makes the directory of a run show the files of the layers.
+      properties:
+        kind:
+          const: view
+          default: view
+          title: Kind
+          type: string
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        umask:
+          anyOf:
+          - maximum: 511
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Umask
+        group:
+          default: -1
+          maximum: 4294967296
+          minimum: -1
+          title: Group
+          type: integer
+      required:
+      - run
+      title: UpdateView
       type: object
     UploadDownloadLink:
       description: 'The parameters of the signed URL from which a worker downloads the uploaded files of a workflow.

@@ -20,7 +20,10 @@ from warrener.api.links import API_PREFIX
 from warrener.broker.base import BrokerDelivery
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerWakeupMessage
-from warrener.messages.files import InputDigests, InputQuery
+from warrener.messages.file_requests import (
+    InputQuery,
+)
+from warrener.messages.files import InputDigests
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.gateway.app import create_app

@@ -21,9 +21,15 @@ from warrener.files.run_files import SiteFiles
 from warrener.files.workspace import Workspace
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import FILES_FIELD, FilesRequest
+from warrener.messages.file_requests import (
+    FilesRequest,
+)
+from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import AttemptOutcome
-from warrener.messages.run_files import RunFileRequest
+from warrener.messages.run_files import (
+    ListItems,
+    RunFileRequest,
+)
 from warrener.model.ids import AttemptRef, InstanceId, RunId
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
@@ -127,9 +133,9 @@ class CacheHarness(EventsHarness):
     async def _execute(self, dispatch: Dispatch) -> dict[str, Any]:
         try:
             if "source" in dispatch.body:
-                listing = {"listing": dispatch.body, "layers": dispatch.layers}
-                query = RunFileRequest.model_construct(action="items", project=dispatch.project, **listing)
-                return {"output": (await self._files.examiner.examine(query, self.inherited_env)).page}
+                action = ListItems(listing=dispatch.body)
+                query = RunFileRequest.model_construct(action=action, project=dispatch.project, layers=dispatch.layers)
+                return {"output": (await self._files.examiner.examine(query, action, self.inherited_env)).page}
             if FILES_FIELD not in dispatch.body:
                 return await self._run_job(dispatch) if dispatch.task_kind == "job" else {}
             if (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:

@@ -43,7 +43,12 @@ from warrener.messages.dispatches import (
     WorkerSlotLimit,
 )
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
-from warrener.messages.files import FILES_FIELD, FilesRequest, InputQuery, TaskFiles
+from warrener.messages.file_requests import (
+    ChangeQuery,
+    FilesRequest,
+    InputQuery,
+)
+from warrener.messages.files import FILES_FIELD, TaskFiles
 from warrener.messages.heartbeats import Heartbeat, HeartbeatAttempt, HeartbeatRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport, ClaimBatch, ReportBatch
 from warrener.messages.signing import (
@@ -258,7 +263,7 @@ def answer_file_request(dispatch: Dispatch) -> Any:
 
 
 def _answer_query(query: InputQuery) -> dict[str, Any]:
-    if query.time_s is not None and not query.is_linked:
+    if isinstance(query, ChangeQuery):
         return {"n": query.n, "change": ""}
     return {"n": query.n, "digest": NO_FILES.input_digest}
 

@@ -24,6 +24,7 @@ from warrener.fs.permissions import FilePermissions, use_permissions
 from warrener.fs.safe_io import open_regular_fd
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import RunSite
+from warrener.messages.file_requests import JobQuery
 from warrener.messages.files import Layer
 from warrener.messages.run_files import (
     LAYER_PAGE,
@@ -32,15 +33,20 @@ from warrener.messages.run_files import (
     PAGE_BYTES,
     PAGE_ENTRIES,
     AbsentFiles,
+    AnswerQueries,
     DirectoryEntry,
+    FetchFile,
+    FindFile,
     ListedFile,
+    ListFiles,
+    RememberPages,
     RunFileRequest,
     RunFileResponse,
+    UpdateView,
 )
-from warrener.model.ids import RunId
 
 JobRequestHandler = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
-"""Answers a request with the action `inputs`, `items`, `deleted`, `survey` or `clean`, whose layers are complete."""
+"""Answers a request with a `SiteAction` or a `DryRunAction`, whose layers are complete."""
 
 REPLY_INTERVAL_S = 3.0
 """How long a request waits before the response says that the result is still pending."""
@@ -81,7 +87,7 @@ class FileTree(NamedTuple):
         return entry if entry is not None and entry.kind == "file" else None
 
     def describe(self, path: str, start: int, is_gone: Callable[[Entry], bool] = lambda _: False) -> RunFileResponse:
-        """Return the response to `find`. A directory's page starts at `start`, and omits the files that are gone."""
+        """Return the response to `FindFile`. A directory's page starts at `start`, and omits files that are gone."""
         if path in self.children:
             return self._list_directory(path, start, is_gone)
         entry = self.find_file(path)
@@ -130,8 +136,8 @@ class FileRequestHandler:
 
     async def handle(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None = None) -> RunFileResponse:
         """Return the response to a request, or say after a few seconds that it is pending."""
-        self._pages.update({(request.project, digest): page for digest, page in request.pages.items()})
-        if request.action == "remember":
+        if isinstance(request.action, RememberPages):
+            self._pages.update({(request.project, digest): page for digest, page in request.action.pages.items()})
             return RunFileResponse()
         key = (request.project, request.id)
         now_s = time.monotonic()
@@ -162,37 +168,51 @@ class FileRequestHandler:
             pages = (self._pages[request.project, one.manifest] if one.task == LAYER_PAGE else [one] for one in layers)
             return [layer for page in pages for layer in page]
 
-        queries = [query.model_copy(update={"layers": expand(query.layers)}) for query in request.queries]
-        return request.model_copy(update={"layers": expand(request.layers), "queries": queries})
+        action = request.action
+        if isinstance(action, AnswerQueries):
+            queries = [
+                query.model_copy(update={"layers": expand(query.layers)}) if isinstance(query, JobQuery) else query
+                for query in action.queries
+            ]
+            action = action.model_copy(update={"queries": queries})
+        return request.model_copy(update={"layers": expand(request.layers), "action": action})
 
     async def _execute(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None) -> RunFileResponse:
         try:
-            if request.action not in ("find", "fetch", "view", "list"):
-                return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
-            files = self.stores.open(
-                request.project, run_site=RunSite(name=request.run_site) if request.run_site else None
-            )
-            if request.action == "list":
-                return await _list_files(request.layers, request.start, files)
-            key = (request.project, tuple(request.layers))
-            tree = self._trees.get(key)
-            if tree is None:
-                view = await files.load(request.layers)
-                tree = self._trees[key] = await run_in_thread(lambda: FileTree.build(view.combine()))
-            return await self._use_tree(request, tree, files)
+            if isinstance(request.action, FindFile | FetchFile | UpdateView | ListFiles):
+                return await self._use_files(request, request.action)
+            return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
         except MissingContentError:
             return RunFileResponse(error=_CLEANED_MESSAGE, is_unreachable=True)
         except (OSError, TaskFailedError) as error:
             return RunFileResponse(error=_make_printable(str(error)), is_unreachable=True)
 
-    async def _use_tree(self, request: RunFileRequest, tree: FileTree, files: RunFiles) -> RunFileResponse:
-        if request.action == "view":
-            return await run_in_thread(self._update_view, request, tree.files, files)
-        if request.action == "fetch":
-            return await self._fetch(request, tree.find_file(request.path), files)
-        return await run_in_thread(tree.describe, request.path, request.start, partial(_is_deleted, files))
+    async def _use_files(
+        self, request: RunFileRequest, action: FindFile | FetchFile | UpdateView | ListFiles
+    ) -> RunFileResponse:
+        files = self.stores.open(request.project, run_site=RunSite(name=request.run_site) if request.run_site else None)
+        match action:
+            case ListFiles():
+                return await _list_files(request.layers, action.start, files)
+            case UpdateView():
+                tree = await self._load_tree(request, files)
+                return await run_in_thread(self._update_view, request, action, tree.files, files)
+            case FetchFile():
+                tree = await self._load_tree(request, files)
+                return await self._fetch(action, tree.find_file(action.path), files)
+            case FindFile():
+                tree = await self._load_tree(request, files)
+                return await run_in_thread(tree.describe, action.path, action.start, partial(_is_deleted, files))
 
-    async def _fetch(self, request: RunFileRequest, entry: Entry | None, files: RunFiles) -> RunFileResponse:
+    async def _load_tree(self, request: RunFileRequest, files: RunFiles) -> FileTree:
+        key = (request.project, tuple(request.layers))
+        tree = self._trees.get(key)
+        if tree is None:
+            view = await files.load(request.layers)
+            tree = self._trees[key] = await run_in_thread(lambda: FileTree.build(view.combine()))
+        return tree
+
+    async def _fetch(self, request: FetchFile, entry: Entry | None, files: RunFiles) -> RunFileResponse:
         if entry is None or entry.digest != request.key[:64]:
             return RunFileResponse(error="it has been replaced; try again")
 
@@ -219,9 +239,11 @@ class FileRequestHandler:
             await gateway.send_piece(request.piece, descriptor, request.start, request.start + request.size_bytes)
         return RunFileResponse(size_bytes=request.size_bytes)
 
-    def _update_view(self, request: RunFileRequest, manifest: Manifest, files: RunFiles) -> RunFileResponse:
-        directory = self.stores.site.get_run_dir(RunId(request.run or "none"), request.project)
-        with use_permissions(None if request.umask is None else FilePermissions(request.umask, request.group)):
+    def _update_view(
+        self, request: RunFileRequest, view: UpdateView, manifest: Manifest, files: RunFiles
+    ) -> RunFileResponse:
+        directory = self.stores.site.get_run_dir(view.run, request.project)
+        with use_permissions(None if view.umask is None else FilePermissions(view.umask, view.group)):
             set_run_directory_access(directory)
         absent = [entry for entry in update_run_directory(directory, manifest, files.local) if not entry.tag]
         has_home = bool(self.stores.storage or request.run_site)

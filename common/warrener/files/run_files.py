@@ -40,7 +40,10 @@ from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import RunSite, UploadDownloadLink
-from warrener.messages.files import FilesRequest, Layer
+from warrener.messages.file_requests import (
+    FilesRequest,
+)
+from warrener.messages.files import Layer
 
 _MAX_CACHED_ENTRIES = 500_000
 _MANIFEST_WEIGHT = 10

@@ -45,8 +45,11 @@ from warrener.messages.run_files import (
     PUBLISHED_COPIES,
     CleanupOrder,
     FreedSpace,
+    MeasureSite,
     RunFileRequest,
     RunFileResponse,
+    SiteAction,
+    SurveySite,
 )
 from warrener.model.ids import RunId
 
@@ -88,16 +91,14 @@ class _OwnSite:
         return await run_in_thread(partial(measure_site, self._site, project, runs, has_shared=has_shared))
 
 
-async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> RunFileResponse:
-    """Answer a request to `survey`, `clean` or `measure`. Raise `OSError` if a manifest or a store is unreadable."""
+async def collect(request: RunFileRequest, action: SiteAction, stores: SiteFiles, host: JobHost) -> RunFileResponse:
+    """Answer a request with this action. Raise `OSError` if a manifest or a store is unreadable."""
     project = request.project
-    order = request.cleanup
-    own_site = _OwnSite(stores)
     files = stores.open(project, _refuse_to_wait)
-    places: list[_Place] = [(str(stores.site.root.absolute()), LocalStore(files.local), own_site)]
+    places: list[_Place] = [(str(stores.site.root.absolute()), LocalStore(files.local), _OwnSite(stores))]
     if isinstance(host, CleanableHost):
         places.append((f"{host.name}:{host.site.root}", host.get_store(project), host))
-    if request.action == "survey":
+    if isinstance(action, SurveySite):
         runs = {run for *_, site in places if site for run in (await site.survey_site(project)).runs}
         return RunFileResponse(runs=random.sample([*runs], min(len(runs), MAX_CLEANED_RUNS)))
     if stores.storage is not None:
@@ -105,12 +106,20 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
     store = host.get_store(project)
     if store.name not in {known.name for _, known, _ in places}:
         places.append((store.name, store, None))
-    if order is None:
-        return await _measure(request, files, places)
+    if isinstance(action, MeasureSite):
+        return await _measure(request, action, files, places)
+    return await _clean(request, action, stores, files, places)
 
+
+async def _clean(
+    request: RunFileRequest, order: CleanupOrder, stores: SiteFiles, files: RunFiles, places: Sequence[_Place]
+) -> RunFileResponse:
+    project = request.project
     response = RunFileResponse()
     kept, response.tasks[:] = await _mark(request.layers, files)
-    others = (await own_site.survey_site(project)).other_owners  # Their manifests may refer to any of the stores.
+    others = (
+        await _OwnSite(stores).survey_site(project)
+    ).other_owners  # Their manifests may refer to any of the stores.
     for name, store, site in places:
         owners = others
         offset_s = 0.0
@@ -133,9 +142,9 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
             sizes |= result.sizes_bytes
             response.problems.extend(result.errors[:_MAX_PROBLEMS])
         await _delete(store, () if order.is_dry_run else unused)
-        if site is own_site:
+        if isinstance(site, _OwnSite):
             old = [one for one in listed if one.size_bytes and _is_before(one.stored_at_s, order.spared_s + offset_s)]
-            sizes[PUBLISHED_COPIES] = await _free_published_copies(request, old, stores, files)
+            sizes[PUBLISHED_COPIES] = await _free_published_copies(request, order, old, stores, files)
         response.freed.extend(FreedSpace(name, kind, len(one), sum(one)) for kind, one in sizes.items() if one)
     return RunFileResponse.model_validate(response.model_dump())
 
@@ -146,7 +155,7 @@ async def _delete(store: ContentStore, contents: Sequence[StoredContent]) -> Non
 
 
 async def _free_published_copies(
-    request: RunFileRequest, contents: Sequence[StoredContent], stores: SiteFiles, files: RunFiles
+    request: RunFileRequest, order: CleanupOrder, contents: Sequence[StoredContent], stores: SiteFiles, files: RunFiles
 ) -> list[int]:
     """Delete the copies of those contents that a task can create again and that are published. Return their sizes."""
     keys = set[str]()
@@ -159,13 +168,15 @@ async def _free_published_copies(
             apply(entry.key for one in manifests.values() for entry in one if entry.task == NO_TASK)
     candidates = [content for content in contents if content.key in keys]
     freed = await run_in_thread(lambda: [one for one in candidates if files.local.find_location(one.key)])
-    if freed and request.cleanup is not None and not request.cleanup.is_dry_run:
+    if freed and not order.is_dry_run:
         await run_in_thread(free_copies, stores.site, request.project, [content.key for content in freed])
     return [content.size_bytes for content in freed]
 
 
-async def _measure(request: RunFileRequest, files: RunFiles, places: Sequence[_Place]) -> RunFileResponse:
-    has_shared = request.start == 0
+async def _measure(
+    request: RunFileRequest, action: MeasureSite, files: RunFiles, places: Sequence[_Place]
+) -> RunFileResponse:
+    has_shared = action.has_shared
     groups = dict[str, str]()
     sizes = defaultdict[tuple[str, str], list[int]](list)
     disk_sizes = [0]
@@ -177,11 +188,11 @@ async def _measure(request: RunFileRequest, files: RunFiles, places: Sequence[_P
         if site is None:
             disk_sizes.append(_BUCKET_BYTES)
             continue
-        usage = await site.measure_site(request.project, [*request.owners], has_shared=has_shared)
+        usage = await site.measure_site(request.project, [*action.owners], has_shared=has_shared)
         disk_sizes.append(usage.disk_bytes)
         sizes[name, ""].append(usage.shared_bytes)
         for run, size_bytes in usage.bytes_by_run.items():
-            sizes[name, str(request.owners.get(RunId(run), ""))].append(size_bytes)
+            sizes[name, str(action.owners.get(RunId(run), ""))].append(size_bytes)
     freed = [FreedSpace(*key, len(one), sum(one)) for key, one in sizes.items()]
     return RunFileResponse.model_validate({"freed": freed, "size_bytes": max(disk_sizes)})
 

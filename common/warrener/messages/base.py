@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, ClassVar, TypeVar
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    SerializerFunctionWrapHandler,
+    StringConstraints,
+    ValidationError,
+    model_serializer,
+)
 
 from warrener.broker.base import MAX_BODY_BYTES
 from warrener.core.errors import InvalidMessageError
@@ -49,6 +58,16 @@ class MessageModel(BaseModel):
     """The base class of messages and their parts. Instances are immutable, and unknown fields are ignored."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", protected_namespaces=(), defer_build=True)
+
+
+class TaggedModel(MessageModel):
+    """The base class of the members of a union. Each gives `kind` a default, which is sent nevertheless."""
+
+    kind: str
+
+    @model_serializer(mode="wrap")
+    def _add_kind(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        return {"kind": self.kind, **serialize(self)}
 
 
 class MessageBody(MessageModel):

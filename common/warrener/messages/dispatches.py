@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from enum import Enum, auto
 from typing import Annotated, Literal
 
 from pydantic import Field
@@ -23,7 +24,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.files import MAX_KNOWN_INPUTS, MAX_LAYERS, Layer, ShortDigest, TouchRequest
+from warrener.messages.files import FILES_FIELD, MAX_KNOWN_INPUTS, MAX_LAYERS, Layer, ShortDigest, TouchRequest
 from warrener.messages.turns import HistoryPage
 from warrener.model.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 from warrener.model.ids import DEFAULT_PROJECT, MAX_SHARDS, RunId, TaskRef
@@ -78,6 +79,18 @@ class ClaimGrant(AttemptScopedModel):
     """For a job or a driver's call, the key for its pickled values. It depends on the worker's pool."""
     dispatched_at: UtcDatetime | None = None
     """When the attempt was last offered to the workers. It identifies this grant in `AttemptClaim.releases`."""
+
+
+class JobWork(Enum):
+    """What a dispatch asks of a job worker."""
+
+    JOB = auto()
+    TURN = auto()
+    """A turn of a workflow function, with `history`."""
+    FILE_REQUEST = auto()
+    """A `FilesRequest` in the body."""
+    TOUCH = auto()
+    """Accepting a job's outputs, with `touch`."""
 
 
 class Dispatch(AttemptScopedModel):
@@ -159,6 +172,15 @@ class Dispatch(AttemptScopedModel):
     """When `max_queued_s` ends, as a Unix time on the worker's clock. The worker sets this when it submits the job."""
     grant: ClaimGrant | None = None
     """The attempt's grant, if the receiver is the only worker that could have claimed it."""
+
+    @property
+    def work(self) -> JobWork:
+        """What a job worker has to do."""
+        if self.history is not None:
+            return JobWork.TURN
+        if FILES_FIELD in self.body:
+            return JobWork.FILE_REQUEST
+        return JobWork.JOB if self.touch is None else JobWork.TOUCH
 
     @property
     def chain_id(self) -> RunId:

@@ -1,4 +1,4 @@
-"""How messages and task rows refer to files, and the work on files that schedulers give to workers in batches."""
+"""How messages and task rows refer to files, and what a worker finds out about a job's inputs."""
 
 from __future__ import annotations
 
@@ -46,8 +46,7 @@ LayerTask = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
 UnixTime = Annotated[float, Field(ge=-1e12, le=1e12, allow_inf_nan=False)]
 ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
 _OPTIONAL_DIGEST_PATTERN = re.compile(r"^(?:[0-9a-f]{64})?$")
-_MAX_PATH_CHARS = 4_096
-_Trace = Annotated[str, StringConstraints(max_length=MAX_TRACE_CHARS, pattern=r"^[ -~]*$")]
+TraceText = Annotated[str, StringConstraints(max_length=MAX_TRACE_CHARS, pattern=r"^[ -~]*$")]
 _OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATTERN.pattern)]
 
 
@@ -103,7 +102,7 @@ class TaskFiles(NamedTuple):
 
     @property
     def expected(self) -> TaskFiles:
-        """The part of this that `InputQuery.expected` needs."""
+        """The part of this that a query needs as `expected`."""
         return TaskFiles(input_digest=self.input_digest, output_digest=self.output_digest, left=self.left)
 
     @property
@@ -153,49 +152,6 @@ class TouchRequest(MessageModel):
     output: Json = None
 
 
-class InputQuery(MessageModel):
-    """A request for the digests of what a job would read."""
-
-    n: LayerTask
-    job: dict[str, Json] = Field(default={})
-    """The rendered spec of the job, or that of a stage task."""
-    trace: _Trace = ""
-    """Instead of `job` and `layers`, asks only whether this `InputDigests.trace` of `expected` still holds."""
-    expected: TaskFiles | None = None
-    """The files of the cached result that the job will probably reuse."""
-    after: list[LayerTask] = Field(default=[], max_length=MAX_QUERIES)
-    """Earlier queries of the same request. This one is answered only if all of those have turned out as `expected`."""
-    layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
-    is_fast: bool = False
-    """Whether the size and modification time of an absolute input stand for its content."""
-    time_s: UnixTime | None = None
-    """Asks only for a `change` since this Unix time, at which the task ended or, if it is running, was dispatched."""
-    recorded: TaskFiles | None = None
-    """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
-    is_linked: bool = False
-    """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
-    has_side_effects: bool = False
-    """With `recorded`, whether repeating the task repeats uncached work. Some changes are then only a `doubt`."""
-    lacks_script_files: bool = False
-    """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
-    has_narrow_inputs: bool = False
-    """Whether `recorded` may lack variables, listings and files that count now. They are then no change."""
-    chain: RunIdText | None = None
-    """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
-    attempt: Annotated[str, StringConstraints(pattern=r"^[\w-]{0,100}$")] = ""
-    """With `chain`, the `file_name` of the task's running attempt. The write log knows with which files it started."""
-    is_size_only: bool = False
-    """Asks only for `copied_bytes`, so that no file is read. The job may then have templates and missing inputs."""
-    touch: TouchRequest | None = None
-    """Asks only for the `problem` that would keep the job's outputs from being accepted. No file is read."""
-    needs_total_size: bool = False
-    """Asks only for `size_bytes`."""
-    task: MessageText = ""
-    """In a dry run, the name of the workflow, a slash, and the name of the task or item."""
-    planned: list[Annotated[str, Field(max_length=_MAX_PATH_CHARS)]] = Field(default=[], max_length=MAX_PLANNED_PATHS)
-    """In a dry run, the paths and patterns that upstream tasks would write first."""
-
-
 class InputDigests(MessageModel):
     """The answer to an `InputQuery`, or the reason why there is none."""
 
@@ -208,20 +164,20 @@ class InputDigests(MessageModel):
     """A digest for each of those, by name. Too many files are combined by directory."""
     project_outputs: ShortDigest | None = None
     """For a job that leaves files in the workflow's directory, the present `left`, or else `output_digest`."""
-    trace: _Trace = ""
+    trace: TraceText = ""
     """What the worker has looked at, if it can check that again without the job. See `input_traces`."""
     layers_digest: ShortDigest = ""
     """The result of `hash_layers` for the layers that the job had."""
     is_outdated: bool = False
-    """For a query with a `trace`, whether that no longer holds. The inputs may be the same nevertheless."""
+    """For a `TraceQuery`, whether that no longer holds. The inputs may be the same nevertheless."""
     copied_bytes: int = Field(default=0, ge=0, le=MAX_COPIED_BYTES)
     """How much would be copied into the job's private directory."""
     size_bytes: int | None = Field(default=None, ge=0, le=MAX_COPIED_BYTES)
-    """For a query with `needs_total_size`, the size of all files that the job's `inputs` select."""
+    """For a `TotalSizeQuery`, the size of all files that the job's `inputs` select."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     change: MessageText | None = None
-    """For a query with `time_s`, what has changed since the task read its inputs. It is empty if nothing has."""
+    """For a `ComparingQuery`, what has changed since the task read its inputs. It is empty if nothing has."""
     doubt: MessageText = ""
     """A change that may or may not outdate an uncached task: one to its software, or to a file that is not declared."""
     problem: MessageText = ""
@@ -236,19 +192,3 @@ class InputDigests(MessageModel):
     def matches(self, files: TaskFiles) -> bool:
         """Return whether these are the inputs of a finished job, whose outputs are still as it has left them."""
         return bool(self.digest) and self.digest == files.input_digest and files.matches_project(self.project_outputs)
-
-
-class MergeRequest(MessageModel):
-    """A request to combine manifests into one. The output is its digest, or the tasks whose manifests are missing."""
-
-    layers: list[Layer] = Field(max_length=MAX_LAYERS)
-
-
-class FilesRequest(MessageModel):
-    """Work on files for other tasks of a run. At most one field is set."""
-
-    queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
-    """The task's output is a list with the `InputDigests` of as many of them as fit into one report."""
-    merge: MergeRequest | None = None
-    delete_temporary: DigestText | None = None
-    """The manifest whose temporary outputs are deleted."""

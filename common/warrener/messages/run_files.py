@@ -9,9 +9,13 @@ from pydantic import Field, StringConstraints
 from warrener.formats.field_types import LongString, MessageText
 from warrener.formats.json_utils import Json
 from warrener.fs.permissions import UNCHANGED_GROUP
-from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText
+from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText, TaggedModel
 from warrener.messages.dispatches import UploadDownloadLink
-from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer, LayerTask, UnixTime
+from warrener.messages.file_requests import (
+    InputQuery,
+    JobQuery,
+)
+from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, Layer, LayerTask, UnixTime
 
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
@@ -25,16 +29,17 @@ _MAX_RESPONSE_TASKS = 250_000
 MAX_CLEANED_RUNS = 20_000
 """The maximum number of runs whose directories one cleanup of a site considers."""
 LAYER_PAGE: Final = -2
-"""The `task` of a layer that stands for a page of other layers. Its `manifest` is a key of `RunFileRequest.pages`."""
+"""The `task` of a layer that stands for a page of other layers. Its `manifest` is a key of `RememberPages.pages`."""
 
 _RequestId = Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 _Path = Annotated[str, Field(max_length=MAX_PATH_LENGTH)]
+_Position = Annotated[int, Field(ge=0, le=2**50)]
 _Size = Annotated[int, Field(ge=0, le=2**62)]
 PUBLISHED_COPIES = "copies of published results"
 """The `kind` of the `FreedSpace` for the contents of `CleanupOrder.CACHED`."""
 
 
-class CleanupOrder(MessageModel):
+class CleanupOrder(TaggedModel):
     """What a worker may delete. The fields are those of `SiteCleanupPlan`, with the times of the gateway's clock.
 
     The `layers` of the request are the manifests to keep. If one with `is_direct` is missing, no content is deleted.
@@ -47,6 +52,7 @@ class CleanupOrder(MessageModel):
     UNCACHED: ClassVar[int] = -5
     """The `task` of a layer with the outputs of another task. Their copies stay, even if a `CACHED` layer has them."""
 
+    kind: Literal["clean"] = "clean"
     runs: dict[RunIdText, Literal["finished", "expired", "deleted", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
     decided_s: UnixTime
     spared_s: UnixTime
@@ -65,62 +71,127 @@ class FreedSpace(NamedTuple):
     size_bytes: _Size
 
 
-class RunFileRequest(MessageBody):
-    """A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
+class FindFile(TaggedModel):
+    """Describes a file among those of the request's layers, or returns a page of that directory."""
 
-    - `find` describes the file `path` among the files of `layers`, or returns a page of that directory.
-    - `fetch` brings that file into the site's store. With `piece`, a worker then sends `size_bytes` of it from `start`
-      to `PUT /api/v1/uploads/pieces/PIECE`, and responds with how many it has sent.
-    - `view` makes the directory of `run` show the files of `layers`.
-    - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
-    - `inputs` answers the first few `queries`.
-    - `items` returns a page of the glob or the files that list the items of a map.
-    - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
-    - `forecast` returns as `page` what publishing the files of `layers` would do to earlier results.
-    - `survey` lists the runs that have directories at the worker's site or on its job host.
-    - `clean` deletes what `cleanup` allows.
-    - `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`, and as `size_bytes`
-      the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents of `layers`.
-    - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.
+    kind: Literal["find"] = "find"
+    path: _Path
+    start: _Position = 0
+
+
+class FetchFile(TaggedModel):
+    """Brings a file into the site's store.
+
+    With `piece`, a worker then sends `size_bytes` of it from `start` to `PUT /api/v1/uploads/pieces/PIECE`, and
+    responds with how many it has sent.
     """
 
-    kind: Literal["run-file-request/1"] = "run-file-request/1"
+    kind: Literal["fetch"] = "fetch"
+    path: _Path
+    key: str = Field(max_length=200)
+    """The content that is expected at the path."""
+    piece: _RequestId | None = None
+    start: _Position = 0
+    size_bytes: int = Field(default=0, ge=0, le=MAX_PIECE_BYTES)
+    is_preview: bool = False
+    """Whether the file must be neither verified nor fetched from another host. Nothing may then be sent."""
+
+
+class UpdateView(TaggedModel):
+    """Makes the directory of a run show the files of the layers."""
+
+    kind: Literal["view"] = "view"
+    run: RunIdText
+    umask: Annotated[int, Field(ge=0, le=0o777)] | None = None
+    """On a personal server, the umask of the run's command."""
+    group: int = Field(default=UNCHANGED_GROUP, ge=UNCHANGED_GROUP, le=2**32)
+    """The ID of that command's group."""
+
+
+class ListFiles(TaggedModel):
+    """Returns a page of the files in each of the layers, which may also be manifests of inputs."""
+
+    kind: Literal["list"] = "list"
+    start: _Position = 0
+
+
+class RememberPages(TaggedModel):
+    """Only keeps pages of layers in memory, for requests whose layers do not fit into one message."""
+
+    kind: Literal["remember"] = "remember"
+    pages: dict[DigestText, Annotated[list[Layer], Field(max_length=MAX_LAYERS)]] = Field(max_length=1)
+
+
+class AnswerQueries(TaggedModel):
+    """Answers the first few of some queries."""
+
+    kind: Literal["inputs"] = "inputs"
+    queries: list[InputQuery] = Field(max_length=MAX_QUERIES)
+
+
+class ListItems(TaggedModel):
+    """Returns a page of the glob or the files that list the items of a map."""
+
+    kind: Literal["items"] = "items"
+    listing: dict[str, Json]
+    """A `ListingSpec`."""
+
+
+class FindDeleted(TaggedModel):
+    """Lists the tasks of those layers whose temporary outputs have been deleted."""
+
+    kind: Literal["deleted"] = "deleted"
+
+
+class ForecastPublishing(TaggedModel):
+    """Returns as `page` what publishing the files of the layers would do to earlier results."""
+
+    kind: Literal["forecast"] = "forecast"
+    forecast: dict[str, Json]
+    """A `ForecastRequest`."""
+
+
+class SurveySite(TaggedModel):
+    """Lists the runs that have directories at the worker's site or on its job host."""
+
+    kind: Literal["survey"] = "survey"
+
+
+class MeasureSite(TaggedModel):
+    """Returns as `freed` what some runs keep, and as `size_bytes` the size of the largest disk."""
+
+    kind: Literal["measure"] = "measure"
+    owners: dict[RunIdText, LayerTask] = Field(max_length=MAX_CLEANED_RUNS)
+    """The runs, each with the number that becomes the `kind` of its space."""
+    has_shared: bool
+    """Whether to add what runs share, such as the contents of the layers."""
+
+
+SiteAction = SurveySite | CleanupOrder | MeasureSite
+DryRunAction = AnswerQueries | ListItems | FindDeleted | ForecastPublishing
+FileAction = FindFile | FetchFile | UpdateView | ListFiles | RememberPages | SiteAction | DryRunAction
+"""What a `RunFileRequest` asks for. Only a job worker can do a `SiteAction` or a `DryRunAction`."""
+
+
+class RunFileRequest(MessageBody):
+    """A gateway's request to a job worker. The response is published with the routing key `reply.<token>`."""
+
+    kind: Literal["run-file-request/2"] = "run-file-request/2"
     token: _RequestId = "0"  # noqa: S105 - the sender replaces it
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal[
-        "find", "fetch", "view", "list", "inputs", "items", "deleted", "forecast", "survey", "clean", "measure",
-        "remember",
-    ]  # fmt: skip
-    run: RunIdText | None = None
+    action: FileAction = Field(discriminator="kind")
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
-    pages: dict[DigestText, Annotated[list[Layer], Field(max_length=MAX_LAYERS)]] = Field(default={}, max_length=1)
-    path: _Path = ""
-    start: int = Field(default=0, ge=0, le=2**50)
-    size_bytes: int = Field(default=0, ge=0, le=MAX_PIECE_BYTES)
-    key: str = Field(default="", max_length=200)
-    """The content that `fetch` expects at the path."""
-    piece: _RequestId | None = None
-    is_preview: bool = False
-    """Whether `fetch` must neither verify the file nor get it from another host. It may then send nothing."""
-    queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
-    listing: dict[str, Json] | None = None
-    """A `ListingSpec`, or a `ForecastRequest`."""
     code_address: UploadDownloadLink | None = None
-    cleanup: CleanupOrder | None = None
-    owners: dict[RunIdText, LayerTask] = Field(default={}, max_length=MAX_CLEANED_RUNS)
-    umask: Annotated[int, Field(ge=0, le=0o777)] | None = None
-    """For `view` on a personal server, the umask of the run's command."""
-    group: int = Field(default=UNCHANGED_GROUP, ge=UNCHANGED_GROUP, le=2**32)
-    """The ID of that command's group."""
 
     @property
     def all_layers(self) -> list[Layer]:
         """The layers of the request and of its queries."""
-        return [*self.layers, *(layer for query in self.queries for layer in query.layers)]
+        queries = self.action.queries if isinstance(self.action, AnswerQueries) else ()
+        return [*self.layers, *(layer for query in queries if isinstance(query, JobQuery) for layer in query.layers)]
 
 
 class DirectoryEntry(MessageModel):
@@ -172,7 +243,7 @@ class RunFileResponse(MessageBody):
     """The SHA-256 digest of the file."""
     key: str = Field(default="", max_length=200)
     """The key under which stores have its content."""
-    next: int | None = Field(default=None, ge=0, le=2**50)
+    next: _Position | None = None
     """The `start` of the following page, if there is one."""
     local_path: _Path = ""
     """The absolute path of the run directory on the worker's host."""

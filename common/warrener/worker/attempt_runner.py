@@ -15,7 +15,7 @@ from warrener.core.system.host import get_uptime_s
 from warrener.core.system.supervision import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S
 from warrener.formats.json_utils import Json
 from warrener.fs.project_roots import current_project
-from warrener.messages.files import FILES_FIELD
+from warrener.messages.dispatches import JobWork
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES, TaskKind
@@ -80,7 +80,7 @@ class AttemptRunner:
             if is_exception and (text := results.format_traceback_for_log(result.message)):
                 assignment.log("stderr", text)
             add_details(result, assignment)
-            if FILES_FIELD not in assignment.dispatch.body:
+            if assignment.dispatch.work is not JobWork.FILE_REQUEST:
                 self.outcomes[result.outcome] += 1
         attempt.flush_log()
         attempt.finished = True
@@ -133,7 +133,7 @@ class AttemptRunner:
         if error is None and not _has_exceeded_timeout(attempt):
             try:
                 # This also applies after a stop request, because the work finished before it could be killed.
-                max_bytes = MAX_OUTPUT_BYTES if attempt.dispatch.history is None else MAX_TURN_BYTES
+                max_bytes = MAX_TURN_BYTES if attempt.dispatch.work is JobWork.TURN else MAX_OUTPUT_BYTES
                 return results.build_success(output, _get_duration_s(attempt), max_bytes)
             except BaseException as output_error:  # noqa: BLE001 - serializing the output may run user code
                 return results.build_failure_from_error(output_error, _get_duration_s(attempt))
@@ -165,7 +165,7 @@ class AttemptRunner:
         limit_s = attempt.dispatch.timeout_s
         if limit_s is None:
             return
-        if self._executor.kind is TaskKind.JOB and attempt.dispatch.history is None:
+        if self._executor.kind is TaskKind.JOB and attempt.dispatch.work is not JobWork.TURN:
             # This timer is only a backstop. The job's runner enforces the exact timeout, from the job's actual start.
             limit_s += _JOB_MARGIN_S + _get_after_timeout_s(attempt.dispatch.body)
         attempt.timer = asyncio.get_running_loop().call_later(limit_s, self._on_timeout, attempt, limit_s)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from warrener.broker.base import MAX_PRIORITY
-from warrener.messages.dispatches import Dispatch
+from warrener.messages.dispatches import Dispatch, JobWork
 from warrener.model.resources import ResourceVector, get_required_resources
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 
@@ -52,7 +52,7 @@ class JobResourceAllocator:
 
     def _get_required(self, dispatch: Dispatch) -> ResourceVector:
         """Return the resources that a job needs, capped at the worker's total."""
-        if dispatch.touch is not None:
+        if dispatch.work is JobWork.TOUCH:
             return ResourceVector(0)
         try:
             return ResourceVector(*map(min, get_required_resources(0, dispatch.body), self._total))

@@ -18,6 +18,9 @@ from warrener.core.errors import ConflictError
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.messages.files import Layer, TaskFiles, parse_task_files
+from warrener.messages.run_files import (
+    ListFiles,
+)
 from warrener.model.ids import TaskRef
 from warrener.model.run_states import FINAL_RUN_STATES
 from warrener.model.task_kinds import TaskKind
@@ -187,7 +190,7 @@ class RunProvenance:
             layers = [Layer(n, digest) for n, digest in enumerate(page)]
             while start is not None:
                 try:
-                    response = await client.request(self.run, action="list", layers=layers, start=start)
+                    response = await client.request(self.run, "", ListFiles(start=start), layers=layers)
                 except NoWorkerError:
                     self.omitted.add("the files, because no job worker at their site is responding")
                     return

@@ -27,7 +27,11 @@ from warrener.formats.json_utils import Json
 from warrener.fs.command_context import COMMAND_LOOKUP, use_command_permissions
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
-from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
+from warrener.messages.file_requests import (
+    FilesRequest,
+    JobQuery,
+)
+from warrener.messages.files import FILES_FIELD, TaskFiles
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.model.task_kinds import TaskKind
 from warrener.ssh.connections import uses_own_credentials
@@ -109,7 +113,8 @@ class StageExecutor:
                 request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
                 if not request.queries:
                     return await files.handle(request)
-                return [{"n": one.n, "digest": await hash_spec(one.job)} for one in request.queries]
+                queries = [one for one in request.queries if isinstance(one, JobQuery)]
+                return [{"n": one.n, "digest": await hash_spec(one.job)} for one in queries]
             if "items" in dispatch.body:
                 assignment.parse_spec(StageTaskSpec)  # This rejects invalid items before their sources are read.
             # The digest comes first, so that a later change is noticed. For a glob, that is before its first page.

@@ -17,10 +17,18 @@ from warrener.files.requests import FileRequestHandler
 from warrener.formats.json_utils import Json
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.collector import collect
-from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import FILES_FIELD, FilesRequest
+from warrener.messages.dispatches import Dispatch, JobWork
+from warrener.messages.file_requests import (
+    FilesRequest,
+)
+from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import FullLogPage
-from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.messages.run_files import (
+    DryRunAction,
+    RunFileRequest,
+    RunFileResponse,
+    SiteAction,
+)
 from warrener.model.ids import AttemptRef, RunId, WorkerName
 from warrener.model.task_kinds import TaskKind
 from warrener.targets.base import (
@@ -125,7 +133,7 @@ class JobExecutor:
     async def execute(self, assignment: AssignedAttempt) -> Json:
         dispatch = assignment.dispatch
         handle = self._launcher.handles.get(assignment.ref)
-        if handle is not None and dispatch.history is None:  # The job exists, so nothing may delay following it.
+        if handle is not None and dispatch.work is not JobWork.TURN:  # Nothing may delay following an existing job.
             if (lost := self._lost.pop(assignment.ref, None)) is not None:
                 report_job(assignment, lost)
                 raise TaskFailedError(FailureCause.LOST, lost.reason)
@@ -133,23 +141,21 @@ class JobExecutor:
         async with self._inherited_env.use_permissions(dispatch):
             if dispatch.is_confined:
                 self._check_confinement()
-            if dispatch.history is not None:
+            if dispatch.work is not JobWork.JOB:
                 self._without_files.add(assignment.ref)
-                return await self.drivers.execute(assignment, dispatch.history)
-            if FILES_FIELD in dispatch.body:
-                self._without_files.add(assignment.ref)
-                return await self._execute_file_request(assignment)
-            if dispatch.touch is not None:
-                self._without_files.add(assignment.ref)
-                await self._files.touch(
-                    assignment, dispatch.touch, await self._inherited_env.get(dispatch, assignment.report_wait)
-                )
-                return {"exit_code": 0} if dispatch.touch.time_s is None else dispatch.touch.output
-            return await self._execute_job(assignment)
+            match dispatch.work:
+                case JobWork.JOB:
+                    return await self._execute_job(assignment)
+                case JobWork.TURN:
+                    return await self.drivers.execute(assignment)
+                case JobWork.FILE_REQUEST:
+                    return await self._execute_file_request(assignment)
+                case JobWork.TOUCH:
+                    return await self._execute_touch(assignment)
 
     def get_list_key(self, dispatch: Dispatch) -> Hashable | None:
         body = dispatch.body
-        is_job = dispatch.history is None and dispatch.touch is None and FILES_FIELD not in body
+        is_job = dispatch.work is JobWork.JOB
         is_isolated = dispatch.is_confined or dispatch.check_inputs or self._files.sandbox is not None
         if not (self._starter.has_lists and is_job) or is_isolated or dispatch.on_lost != "retry":
             return None
@@ -181,6 +187,13 @@ class JobExecutor:
         assignment.on_started()
         assignment.is_recoverable = self._is_on_own_host and assignment.dispatch.on_lost == "retry"
         return await self._finisher.complete(launched)
+
+    async def _execute_touch(self, assignment: AssignedAttempt) -> Json:
+        touch = assignment.dispatch.touch
+        assert touch is not None
+        env = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
+        await self._files.touch(assignment, touch, env)
+        return {"exit_code": 0} if touch.time_s is None else touch.output
 
     async def _execute_file_request(self, assignment: AssignedAttempt) -> Json:
         dispatch = assignment.dispatch
@@ -247,7 +260,7 @@ class JobExecutor:
     # ── Leases, recovery and cleanup ──
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
-        if assignment.dispatch.history is not None:
+        if assignment.dispatch.work is JobWork.TURN:
             await self.drivers.extend_lease(assignment)
         else:
             await self._launcher.extend_lease(assignment)
@@ -340,6 +353,7 @@ class JobExecutor:
 
     async def examine_jobs(self, request: RunFileRequest, env: Mapping[str, str] | None = None) -> RunFileResponse:
         """Answer a request about jobs that do not exist yet. `env` has the variables of their command, if any."""
-        if request.action in ("survey", "clean", "measure"):
-            return await collect(request, self._files.stores, self._files.host)
-        return await self._files.examiner.examine(request, self._inherited_env.select(env))
+        if isinstance(request.action, SiteAction):
+            return await collect(request, request.action, self._files.stores, self._files.host)
+        assert isinstance(request.action, DryRunAction)
+        return await self._files.examiner.examine(request, request.action, self._inherited_env.select(env))

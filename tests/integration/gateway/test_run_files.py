@@ -27,7 +27,10 @@ from warrener.files.manifest import Entry, Manifest
 from warrener.files.uploads import UploadStore
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.files import MAX_LAYERS, InputQuery, Layer
+from warrener.messages.file_requests import (
+    DigestQuery,
+)
+from warrener.messages.files import MAX_LAYERS, Layer
 from warrener_services.control_plane.db.rows.pools import PoolDirectory
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_files
@@ -144,7 +147,7 @@ async def test_slow_queries_are_repeated_until_all_are_answered(fleet: Fleet, mo
     monkeypatch.setattr(requests, "REPLY_INTERVAL_S", 0)
     fleet.add_task({"in": b"1"})
     jobs = [{"argv": ["x"], "inputs": [name], "produced": [name]} for name in ("in", "absent", "in")]
-    queries = [InputQuery(n=7, job=job, layers=fleet.layers) for job in jobs]
+    queries = [DigestQuery(n=7, job=job, layers=fleet.layers) for job in jobs]
     async with asyncio.timeout(100):
         first, second, third = await SiteFileClient(fleet.gateway, "default").query_inputs(queries, "job.local")
     assert ([*first.parts], first == third, second.is_task_error) == (["in"], True, True)

@@ -23,7 +23,11 @@ from tests.support.ssh import make_ssh_settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import MissingContentError
 from warrener.files.workspace import open_store
-from warrener.messages.files import InputQuery, Layer
+from warrener.messages.file_requests import (
+    ChangeQuery,
+    DigestQuery,
+)
+from warrener.messages.files import Layer
 from warrener.model.ids import DEFAULT_PROJECT
 from warrener.packaging.uploads import Upload
 from warrener.worker.executor import AssignedAttempt
@@ -329,7 +333,7 @@ async def test_files_that_arguments_name_are_inputs(worker, project: Path, argum
     (project.parent / "outside").mkdir()
     (project.parent / "outside/b.txt").write_text("old")
     assignment = make_evaluation(worker, project, "1", type(argument)(str(argument).format(project.parent)))
-    query = [InputQuery(n=1, job=assignment.dispatch.body)]
+    query = [DigestQuery(n=1, job=assignment.dispatch.body)]
     await run(worker, assignment)
     (before,) = await worker.files.examiner.answer(assignment.dispatch, query, {}, print)
     assert (assignment.is_uncacheable, assignment.files.input_digest) == (False, before["digest"])
@@ -344,7 +348,7 @@ async def test_rerun_notices_the_edit_of_a_file_that_a_function_has_read(worker,
     code = f"[open('products.csv').read(), {write}]"
     (project / "db").touch()
     await run(worker, assignment := make_evaluation(worker, project, code))
-    query = [InputQuery(n=1, job=assignment.dispatch.body, recorded=assignment.files, time_s=time.time())]
+    query = [ChangeQuery(n=1, job=assignment.dispatch.body, recorded=assignment.files, time_s=time.time())]
     for name in ("log", "db"):
         (project / name).write_text("written by a later task")
     assert await worker.files.examiner.answer(assignment.dispatch, query, {}, print) == [{"n": 1, "change": ""}]

@@ -16,6 +16,7 @@ from warrener.core.errors import FailureCause, InvalidMessageError
 from warrener.formats.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.messages.base import MessageBody, decode, encode, split_into_batches
 from warrener.messages.dispatches import Dispatch, DispatchBatch
+from warrener.messages.file_requests import FilesRequest
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
 from warrener.model import task_queues
@@ -125,12 +126,9 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
             st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0
         ),
     },
-    "run-file-request/1": {
-        "run": RUN_IDS,
+    "run-file-request/2": {
         "project": st.just("default"),
-        "action": st.just("find"),
-        "path": TEXTS,
-        "start": COUNTS,
+        "action": st.fixed_dictionaries({"kind": st.just("find"), "path": TEXTS, "start": COUNTS}),
         "token": TOKENS,
     },
     "run-file/1": {"error": TEXTS, "size_bytes": COUNTS, "next": st.none() | COUNTS},
@@ -243,6 +241,17 @@ def test_arbitrary_bytes_are_decoded_or_rejected(kind: str, raw: bytes) -> None:
         assert f"a malformed {kind} message: " in str(error)  # noqa: PT017 - decoding may also succeed
     else:
         assert kind == body.KIND
+
+
+@pytest.mark.parametrize(("fields", "kind"), [
+    ({"trace": "x", "expected": [""]}, "trace"), ({"job": {}}, "digest"), ({"job": {}, "time_s": 1.0}, "change"),
+    ({"job": {}, "time_s": 1.0, "recorded": [""], "is_linked": True}, "linked"),
+    ({"job": {}, "needs_total_size": True}, "total_size"),
+])  # fmt: skip
+def test_queries_of_helpers_that_earlier_releases_have_stored_get_their_kind(fields, kind) -> None:
+    request = FilesRequest.model_validate({"queries": [{"n": 1, **fields}]})
+    assert request.queries[0].kind == kind
+    assert FilesRequest.model_validate_json(request.model_dump_json(exclude_defaults=True)) == request
 
 
 def test_invalid_json_body_is_reported() -> None:

@@ -181,11 +181,13 @@ class TargetWorkers:
         self, task_queue: str, env: Mapping[str, str] | None, request: RunFileRequest
     ) -> RunFileResponse:
         """Answer a request about jobs as their worker would. Starting that could resume interrupted runs."""
+        from warrener.messages.run_files import ForecastPublishing, ListItems
         from warrener.worker.targets import create_provider
         from warrener_services.job_submission.factory import open_executor
 
-        source = (request.listing or {}).get("source", {})
-        is_local = request.listing is not None and not source.get("pattern", "").startswith("/")
+        action = request.action
+        has_relative_items = isinstance(action, ListItems) and action.listing["source"].get("pattern", "")[:1] != "/"
+        is_local = has_relative_items or isinstance(action, ForecastPublishing)
         name = "" if is_local else get_queue_target(task_queue) or ""
         if name in self._running and (executor := self._running[name].executor) is not None:
             return await executor.examine_jobs(request, env)

@@ -58,7 +58,7 @@ def _get_top_number(row: TaskRow) -> int:
 
 
 def get_record_flags(producer: RunRow | None) -> dict[str, bool]:
-    """Return the fields of an `InputQuery` that say what the records of an older release lack."""
+    """Return the fields of a `ComparingQuery` that say what the records of an older release lack."""
     return {name: True for name in ("lacks_script_files", "has_narrow_inputs") if getattr(producer, name, False)}
 
 

@@ -11,15 +11,12 @@ from typing import Any, NamedTuple
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import TaskFailedError
 from warrener.formats.json_utils import Json
-from warrener.messages.files import (
-    MAX_LAYERS,
-    InputDigests,
-    InputQuery,
-    Layer,
-    TaskFiles,
-    hash_layers,
-    parse_task_files,
+from warrener.messages.file_requests import (
+    DigestQuery,
+    TraceQuery,
 )
+from warrener.messages.files import MAX_LAYERS, InputDigests, Layer, TaskFiles, hash_layers, parse_task_files
+from warrener.messages.run_files import FindDeleted
 from warrener.model.task_states import NO_RESULT_REASON
 from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.workflows.planning.plan import TaskPlan
@@ -117,7 +114,7 @@ class CachePredictor:
         self._dry_run.near = await read(lambda tx: _load_holder(tx, traced[min(traced)])) or self._dry_run.near
         files = {n: parse_task_files(result.files) for n, result in traced.items()}
         queries = [
-            InputQuery(n=n, trace=result.trace or "", expected=files[n].expected) for n, result in traced.items()
+            TraceQuery(n=n, trace=result.trace or "", expected=files[n].expected) for n, result in traced.items()
         ]
         try:
             answers = await self._dry_run.files.query_inputs(
@@ -222,7 +219,7 @@ class CachePredictor:
         read = self._dry_run.gateway.read
         no_files = InputDigests(n=0)
         queries = [
-            InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
+            DigestQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
             for n, one in enumerate(lookups)
             if needs_input_digests(one.spec, one.body)
         ]
@@ -282,7 +279,7 @@ class CachePredictor:
         with suppress(NoWorkerError):
             for page in (layers[start : start + MAX_LAYERS] for start in range(0, len(layers), MAX_LAYERS)):
                 deleted = {
-                    *(await files.request(self._dry_run.near, queue, action="deleted", layers=files.pack(page))).tasks
+                    *(await files.request(self._dry_run.near, queue, FindDeleted(), layers=files.pack(page))).tasks
                 }
                 for lookup in (hits[layer] for layer in page if layer.task in deleted):
                     lookup.prediction.missing = lookup.body["temporary"]

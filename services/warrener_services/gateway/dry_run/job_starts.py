@@ -8,7 +8,10 @@ from typing import NamedTuple
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import is_inner_path
 from warrener.formats.json_utils import Json
-from warrener.messages.files import MAX_COPIED_BYTES, MAX_PLANNED_PATHS, InputQuery, Layer
+from warrener.messages.file_requests import (
+    StartQuery,
+)
+from warrener.messages.files import MAX_COPIED_BYTES, MAX_PLANNED_PATHS, Layer
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import TaskRole
 from warrener.workflows.planning.plan import TaskPlan
@@ -88,14 +91,12 @@ class JobStartChecker:
         This also predicts the failure of a job whose input is missing or must be declared, unless another task may
         create it, and that of a job which would find files of earlier runs in the project.
         """
-        by_queue: dict[str, list[InputQuery]] = {}
+        by_queue: dict[str, list[StartQuery]] = {}
         for n, job in enumerate(self._jobs):
             prediction = job.prediction
             if prediction.action == "run" or (prediction.action == "unknown" and not job.is_in_project):
                 task = f"{self._dry_run.plan.name}/{prediction.name}"
-                query = InputQuery(
-                    n=n, job=prediction.job, layers=job.layers, is_size_only=True, task=task, planned=job.planned
-                )
+                query = StartQuery(n=n, job=prediction.job, layers=job.layers, task=task, planned=job.planned)
                 by_queue.setdefault(job.queue, []).append(query)
         total_bytes = 0
         for queue, queries in by_queue.items():

@@ -10,6 +10,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.formats.json_utils import Json
 from warrener.messages.files import Layer
+from warrener.messages.run_files import (
+    ListItems,
+)
 from warrener.workflows.planning.item_builder import build_items, finish
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
@@ -96,9 +99,9 @@ class ItemLister:
         page = ListingPage(items=[], next=listing.cursor)
         while page.next is not None and len(entries) <= listing.max_items:
             try:
+                action = ListItems(listing=listing.model_copy(update={"cursor": page.next}).to_payload())
                 response = await files.request(
-                    self._dry_run.near, task.scheduling_key.task_queue, action="items", layers=layers,
-                    listing=listing.model_copy(update={"cursor": page.next}).to_payload(),
+                    self._dry_run.near, task.scheduling_key.task_queue, action, layers=layers,
                     code_address=await files.sign_upload(source.code),
                 )  # fmt: skip
             except NoWorkerError:

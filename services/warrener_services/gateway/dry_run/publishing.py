@@ -8,6 +8,9 @@ from contextlib import suppress
 from warrener.api.runs import PublishingForecastView
 from warrener.core.errors import TaskFailedError
 from warrener.messages.files import MAX_PLANNED_PATHS
+from warrener.messages.run_files import (
+    ForecastPublishing,
+)
 from warrener.model.task_kinds import TaskKind
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.templates.filters import TemplateError
@@ -34,6 +37,8 @@ async def forecast_publishing(
         body = render_task(task, spec, *outcomes.get_results(spec))
         if isinstance(body, dict) and body.get("directory") and not body.get("code"):
             request = {"spec": body, "workflow": dry_run.plan.name, "run": dry_run.run.id, "planned": planned}
-            found = await dry_run.files.request(dry_run.near, queue, action="forecast", layers=layers, listing=request)
+            found = await dry_run.files.request(
+                dry_run.near, queue, ForecastPublishing(forecast=request), layers=layers
+            )
             return PublishingForecastView.model_validate(found.page) if found.page else None
     return None

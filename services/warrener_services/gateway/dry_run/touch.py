@@ -7,7 +7,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from warrener.formats.json_utils import Json
-from warrener.messages.files import InputQuery
+from warrener.messages.file_requests import (
+    TouchQuery,
+)
 from warrener.model.task_states import TaskState
 from warrener_services.control_plane.cache.cache_keys import compute_task_id
 from warrener_services.control_plane.cache.resolve import build_touch_request
@@ -35,13 +37,13 @@ async def check_touched(dry_run: DryRunContext, jobs: Sequence[TouchedJob]) -> N
 async def _check_queue(dry_run: DryRunContext, jobs: Sequence[TouchedJob], queue: str) -> None:
     jobs = [job for job in jobs if job.prediction.action in ("run", "unknown")]
 
-    def build_queries(tx: Transaction) -> list[InputQuery]:
+    def build_queries(tx: Transaction) -> list[TouchQuery]:
         queries = []
         for n, job in enumerate(jobs):
             previous = tx.events.get_latest_result(compute_task_id(job.spec, dry_run.run))
             touch = build_touch_request(job.spec["touch"], previous)
             task = f"{dry_run.plan.name}/{job.prediction.name}"
-            queries.append(InputQuery(n=n, job=job.body, touch=touch, task=task))
+            queries.append(TouchQuery(n=n, job=job.body, touch=touch, task=task))
         return queries
 
     with suppress(NoWorkerError):

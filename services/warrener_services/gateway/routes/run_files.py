@@ -16,7 +16,11 @@ from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePage
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.formats.field_types import SanitizeForStorage
 from warrener.messages.files import Layer, parse_task_files
-from warrener.messages.run_files import MAX_PATH_LENGTH, ListedFile
+from warrener.messages.run_files import (
+    MAX_PATH_LENGTH,
+    ListedFile,
+    UpdateView,
+)
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.runs.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
@@ -146,7 +150,7 @@ async def get_run_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirector
         return RunDirectoryView()
     server = gateway.local_server
     permissions = {} if server is None else server.find_permissions(reader.run.env_id)._asdict()
-    response = await reader.request("view", run=reader.run.id, wait=False, **permissions)
+    response = await reader.request(UpdateView(run=reader.run.id, **permissions), wait=False)
     if response.error:
         raise ConflictError(f"the directory of run {reader.run.id} cannot be created: {response.error}")
     fields = response.model_dump(include={"is_pending", "remote", "lost"})

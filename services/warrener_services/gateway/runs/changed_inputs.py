@@ -17,7 +17,10 @@ from typing import NamedTuple
 
 from warrener.config.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
-from warrener.messages.files import InputDigests, InputQuery, parse_task_files
+from warrener.messages.file_requests import (
+    ChangeQuery,
+)
+from warrener.messages.files import InputDigests, parse_task_files
 from warrener.model.ids import AttemptRef
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import get_job_queue
@@ -44,7 +47,7 @@ class _Check(NamedTuple):
 
     name: str
     task_queue: str
-    query: InputQuery
+    query: ChangeQuery
 
 
 async def describe_changed_inputs(
@@ -220,7 +223,7 @@ def _build_check(tx: Transaction, row: TaskRow, n: int, name: str) -> _Check | N
         job = render_task_spec(tx, row)
     except TaskFailedError:  # An upstream task has run again on its own, and has failed.
         return None
-    query = InputQuery(
+    query = ChangeQuery(
         n=n,
         job=job,
         is_fast=row.spec.has_fast_inputs,
@@ -231,7 +234,7 @@ def _build_check(tx: Transaction, row: TaskRow, n: int, name: str) -> _Check | N
     return _Check(name, row.task_queue if is_job else "", query)
 
 
-def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:
+def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[ChangeQuery]:
     """Yield a query for new matches of the file sensors of a job or a map, which `users` has with its items."""
     spec = users[0].spec
     values = json.loads(users[0].wait_state.awaited or "[]")
@@ -243,4 +246,4 @@ def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQue
     patterns = [get_local_path(url) for url in urls if url.startswith("file:")]
     if patterns and (times := [time for row in users if (time := row.dispatched_at or row.finished_at)]):
         directory = {name: value for name, value in spec.body.items() if name in DIRECTORY_FIELDS}
-        yield InputQuery(n=n, job={"argv": ["true"], "inputs": patterns, **directory}, time_s=min(times).timestamp())
+        yield ChangeQuery(n=n, job={"argv": ["true"], "inputs": patterns, **directory}, time_s=min(times).timestamp())

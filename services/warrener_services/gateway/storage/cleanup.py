@@ -30,7 +30,14 @@ from warrener.fs.threads import run_in_thread
 from warrener.maintenance.collector import register_bucket_owner
 from warrener.maintenance.site_cleanup import RunVerdict
 from warrener.messages.files import UNKNOWN_MANIFEST, Layer, parse_task_files
-from warrener.messages.run_files import MAX_CLEANED_RUNS, PUBLISHED_COPIES, CleanupOrder, RunFileResponse
+from warrener.messages.run_files import (
+    MAX_CLEANED_RUNS,
+    PUBLISHED_COPIES,
+    CleanupOrder,
+    MeasureSite,
+    RunFileResponse,
+    SurveySite,
+)
 from warrener.model.ids import RunId
 from warrener.model.run_states import RunState
 from warrener.model.task_kinds import TaskKind
@@ -258,7 +265,7 @@ async def clean_project(
     numbers = {run: n for n, run in enumerate(owners)}
 
     async def sweep(task_queue: str, worker: WorkerRow | None) -> RunFileResponse:
-        survey = await client.request(None, task_queue, only=worker, action="survey")
+        survey = await client.request(None, task_queue, SurveySite(), only=worker)
         if survey.error:
             return survey
         known = await gateway.read(lambda tx: tx.file_references.find_known_runs(survey.runs))
@@ -279,7 +286,7 @@ async def clean_project(
             layers.append(Layer(NO_TASK if run is None else numbers[run], digest, is_here))
         layers += roots.list_outputs() if checks_published else ()
         packed = await asyncio.to_thread(client.pack, layers)
-        return await client.request(None, task_queue, only=worker, action="clean", layers=packed, cleanup=order)
+        return await client.request(None, task_queue, order, only=worker, layers=packed)
 
     recipients = await _list_recipients(gateway, project)
     errors = [] if recipients else [_NO_WORKER_ERROR]
@@ -406,7 +413,7 @@ async def measure_storage(
         page = dict(runs[start : start + MAX_CLEANED_RUNS])
         try:
             response = await client.request(
-                None, task_queue, only=worker, action="measure", layers=packed, owners=page, start=start
+                None, task_queue, MeasureSite(owners=page, has_shared=not start), only=worker, layers=packed
             )
         except NoWorkerError:
             response = RunFileResponse(error="a job worker does not respond")

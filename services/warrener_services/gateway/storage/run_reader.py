@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from fastapi import Request, Response
 
@@ -23,7 +23,15 @@ from warrener.files.uploads import iter_range
 from warrener.formats.json_utils import Json
 from warrener.fs.safe_io import open_regular_fd
 from warrener.messages.files import Layer
-from warrener.messages.run_files import MAX_PIECE_BYTES, MAX_PREVIEW_BYTES, DirectoryEntry, RunFileResponse
+from warrener.messages.run_files import (
+    MAX_PIECE_BYTES,
+    MAX_PREVIEW_BYTES,
+    DirectoryEntry,
+    FetchFile,
+    FileAction,
+    FindFile,
+    RunFileResponse,
+)
 from warrener.model.users import Role
 from warrener.workflows.published_outputs import RESULT_LIST, ResultList
 from warrener_services.control_plane.db.rows.runs import RunRow
@@ -73,13 +81,11 @@ class RunReader:
         self.layers = self._client.pack(layers)
         self.run = run
 
-    async def request(self, action: str, *, wait: bool, **fields: Any) -> RunFileResponse:
+    async def request(self, action: FileAction, *, wait: bool) -> RunFileResponse:
         """Send a `RunFileRequest` for the run's files."""
         # A client that repeats a pending request must get the same ID.
-        request_id = hashlib.sha256(ascii([action, fields, self.layers]).encode()).hexdigest()[:32]
-        return await self._client.request(
-            self.run, wait=wait, id=request_id, action=action, layers=self.layers, **fields
-        )
+        request_id = hashlib.sha256(ascii([action, self.layers]).encode()).hexdigest()[:32]
+        return await self._client.request(self.run, "", action, wait=wait, id=request_id, layers=self.layers)
 
     async def list_published(self) -> list[Entry]:
         """Return the files that the run has published, sorted by path.
@@ -110,7 +116,7 @@ class RunReader:
         if not self.layers:
             raise NotFoundError(f"run {self.run.id} has no files, because none of its tasks has stored an output")
         try:
-            return self._check(path, await self.request("find", wait=wait, path=path, start=first_entry))
+            return self._check(path, await self.request(FindFile(path=path, start=first_entry), wait=wait))
         except NoWorkerError:
             if path not in published.files.entries or entry is not None:  # Other directories may have more files.
                 raise
@@ -127,7 +133,7 @@ class RunReader:
         """Have a file that `find` has returned brought to where it can be read. The response may be pending."""
         if await self._is_in_own_store(file):
             return file
-        fetched = await self.request("fetch", wait=False, path=self._locate(path, file), key=file.key)
+        fetched = await self.request(FetchFile(path=self._locate(path, file), key=file.key), wait=False)
         return self._check(path, fetched) if fetched.error or fetched.is_pending else file
 
     async def read_start(self, path: str, max_bytes: int, *, first_entry: int = 0) -> FileStart:
@@ -168,8 +174,15 @@ class RunReader:
                     return
             with explain_store_errors(), gateway.contents.expect_piece() as piece:
                 size_bytes = min(end - start, MAX_PIECE_BYTES)
-                fields = {"path": self._locate(path, file), "key": key, "start": start, "size_bytes": size_bytes}
-                sent = await self.request("fetch", wait=True, piece=piece.name, is_preview=is_preview, **fields)
+                fetch = FetchFile(
+                    path=self._locate(path, file),
+                    key=key,
+                    piece=piece.name,
+                    start=start,
+                    size_bytes=size_bytes,
+                    is_preview=is_preview,
+                )
+                sent = await self.request(fetch, wait=True)
                 self._check(path, sent)
                 with open_regular_fd(piece) as descriptor:
                     async for part in iter_range(descriptor, 0, min(sent.size_bytes, size_bytes)):
@@ -220,7 +233,7 @@ class RunReader:
         if not self.layers:
             return _NO_FILES
         try:
-            file = self._check(RESULT_LIST, await self.request("find", wait=True, path=RESULT_LIST))
+            file = self._check(RESULT_LIST, await self.request(FindFile(path=RESULT_LIST), wait=True))
             content = b"".join([part async for part in self.read(RESULT_LIST, file, 0, file.size_bytes)])
             tree = await asyncio.to_thread(_parse_result_list, content, file.digest)
         except (NotFoundError, InvalidManifestError):

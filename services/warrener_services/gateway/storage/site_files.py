@@ -14,8 +14,20 @@ from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread
 from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import UploadDownloadLink
-from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer
-from warrener.messages.run_files import LAYER_PAGE, RunFileRequest, RunFileResponse
+from warrener.messages.file_requests import (
+    InputQuery,
+    JobQuery,
+)
+from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, Layer
+from warrener.messages.run_files import (
+    LAYER_PAGE,
+    AnswerQueries,
+    FileAction,
+    ListFiles,
+    RememberPages,
+    RunFileRequest,
+    RunFileResponse,
+)
 from warrener.model.ids import new_token
 from warrener.model.task_kinds import TaskKind
 from warrener_services.control_plane.db.base import Transaction
@@ -81,7 +93,8 @@ class SiteFileClient:
         answers: dict[int, InputDigests] = {}
         by_code: dict[str | None, list[InputQuery]] = {}
         for index, query in enumerate(queries):
-            by_code.setdefault(query.job.get("code"), []).append(query.model_copy(update={"n": index}))
+            code = query.job.get("code") if isinstance(query, JobQuery) else None
+            by_code.setdefault(code, []).append(query.model_copy(update={"n": index}))
         for code, group in by_code.items():
             address = await self.sign_upload(code)
             for batch in split_into_batches(
@@ -89,7 +102,7 @@ class SiteFileClient:
             ):
                 while pending := [query for query in batch if query.n not in answers]:
                     response = await self.request(
-                        near, task_queue, action="inputs", queries=pending, code_address=address
+                        near, task_queue, AnswerQueries(queries=pending), code_address=address
                     )
                     found = {answer.n: answer for answer in response.answers}
                     if pending[0].n not in found:
@@ -104,7 +117,7 @@ class SiteFileClient:
             batch = layers[first : first + _LAYERS_PER_REQUEST]
             start: int | None = 0
             while start is not None:
-                page = await self.request(run, action="list", layers=batch, start=start)
+                page = await self.request(run, "", ListFiles(start=start), layers=batch)
                 yield page
                 start = page.next
 
@@ -120,7 +133,8 @@ class SiteFileClient:
     async def request(
         self,
         run: RunRow | None,
-        task_queue: str = "",
+        task_queue: str,
+        action: FileAction,
         /,
         *,
         wait: bool = True,
@@ -131,17 +145,18 @@ class SiteFileClient:
 
         Args:
             run: The run whose site has the files.
-            task_queue: The queue whose workers must answer, for a request about jobs.
+            task_queue: The queue whose workers must answer, for a request about jobs. Otherwise it is empty.
+            action: What to ask for.
             wait: Whether to repeat the request while its result is pending.
             only: The only worker to ask.
-            **fields: The fields of the request.
+            **fields: The other fields of the request.
 
         Raises:
             NoWorkerError: If no job worker responds.
         """
         gateway = self._gateway
         response = None
-        request = RunFileRequest(project=self._project, **{"id": new_token(gateway.rng), **fields})
+        request = RunFileRequest(project=self._project, action=action, **{"id": new_token(gateway.rng), **fields})
         if not only and gateway.files and (gateway.examine_jobs or (not task_queue and await self._is_at_site(run))):
             examine = gateway.examine_jobs and partial(gateway.examine_jobs, task_queue, self._env_id)
             response = await self._exchange(partial(gateway.files.handle, examine_jobs=examine), request, wait=wait)
@@ -194,8 +209,8 @@ class SiteFileClient:
             if not response.unknown_pages:
                 return response
             for digest in {*response.unknown_pages} & self._pages.keys():
-                pages = {digest: self._pages[digest]}
-                await send(RunFileRequest(to=request.to, project=self._project, action="remember", pages=pages))
+                action = RememberPages(pages={digest: self._pages[digest]})
+                await send(RunFileRequest(to=request.to, project=self._project, action=action))
         return RunFileResponse(error="the list of the run's outputs is too long")
 
     async def _send(self, worker: WorkerRow, request: RunFileRequest) -> RunFileResponse:

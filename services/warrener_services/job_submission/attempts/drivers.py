@@ -163,8 +163,10 @@ class DriverProcesses:
         self._active: dict[AttemptRef, _Process] = {}
         self._background: set[asyncio.Task[None]] = set()
 
-    async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
+    async def execute(self, assignment: AssignedAttempt) -> dict[str, Json]:
         """Execute one turn, and return its `TurnReport`."""
+        page = assignment.dispatch.history
+        assert page is not None
         process = self._idle.pop(assignment.ref.task, None) or _Process()
         if process.assignment is not None and process.started.exit.done():
             self._discard(process)

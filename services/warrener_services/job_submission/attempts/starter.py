@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shared_lookups import share
 from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import JobWork
 from warrener.messages.state_keys import decrypt_keys
 from warrener.model.ids import AttemptRef
 from warrener.runtime.crash_points import crash_point
@@ -322,7 +323,7 @@ class JobStarter:
     def _prepare_submission(self, assignment: AssignedAttempt, job: Job, redactor: SecretRedactor) -> Job:
         """Return a job with the limits that its target enforces, and keep what the worker needs while it runs."""
         self.redactors[assignment.ref] = redactor
-        if assignment.dispatch.history is not None:  # The worker applies the timeout to each turn instead.
+        if assignment.dispatch.work is JobWork.TURN:  # The worker applies the timeout to each turn instead.
             job = replace(job, timeout_s=None)
         if not self._enforces_lease:
             return job

@@ -44,17 +44,36 @@ from warrener.formats.json_utils import Json
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
+from warrener.messages.file_requests import (
+    ChangeQuery,
+    ComparingQuery,
+    DigestQuery,
+    InputQuery,
+    JobQuery,
+    LinkedQuery,
+    StartQuery,
+    TotalSizeQuery,
+    TouchQuery,
+    TraceQuery,
+)
 from warrener.messages.files import (
     MAX_KEY_FILE_NAME_CHARS,
     MAX_KEY_FILES,
     MAX_MISSING_TASKS,
     InputDigests,
-    InputQuery,
     Layer,
     TouchRequest,
     hash_layers,
 )
-from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.messages.run_files import (
+    AnswerQueries,
+    DryRunAction,
+    FindDeleted,
+    ForecastPublishing,
+    ListItems,
+    RunFileRequest,
+    RunFileResponse,
+)
 from warrener.model.package_changes import LISTED_PART, PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.sdk.watching.write_log import Writes
@@ -166,7 +185,10 @@ _Prepared = SelectedInputs | RepeatedTrace | Exception | None
 class _Batch:
     """What the jobs of one attempt share, so that a script or a program is examined only once."""
 
-    def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
+    def __init__(
+        self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str], *, is_dry_run: bool
+    ) -> None:
+        self.is_dry_run = is_dry_run
         self.dispatch = dispatch
         self.files = files
         self.reader = reader
@@ -196,10 +218,6 @@ class _Batch:
         batch.dispatch = dispatch
         batch.files = files
         return batch
-
-    @property
-    def is_dry_run(self) -> bool:
-        return "run" not in self.dispatch.model_fields_set
 
     @cached_property
     def listing_reader(self) -> SourceReader:
@@ -320,16 +338,18 @@ class InputExaminer:
         return resolved
 
     async def answer(
-        self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter
-    ) -> list[Json]:
+        self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter,
+        *, is_dry_run: bool = False,
+    ) -> list[Json]:  # fmt: skip
         """Return the `InputDigests` for the first few queries. `env` has the variables that the jobs would inherit."""
-        batch = self._start_batch(dispatch, env, report_wait)
+        batch = self._start_batch(dispatch, env, report_wait, is_dry_run=is_dry_run)
         answers = list[Json]()
         size_bytes = 2
         until_s = time.monotonic() + _MAX_BATCH_S
         with translate_os_errors("cannot read the lists of upstream outputs"):
-            layers = (layer for query in queries for layer in query.layers)
-            await batch.load(layers, (query.job.get("code") for query in filter(_is_new_job, queries)))
+            jobs = [query for query in queries if isinstance(query, JobQuery)]
+            uploads = (query.job.get("code") for query in jobs if not isinstance(query, ChangeQuery))
+            await batch.load((layer for query in jobs for layer in query.layers), uploads)
         ahead = deque[_Prepared]()
         for position, query in enumerate(queries):
             if not batch.expected.issuperset(query.after):
@@ -354,27 +374,30 @@ class InputExaminer:
                 break
         return answers
 
-    async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
+    async def examine(self, request: RunFileRequest, action: DryRunAction, env: Mapping[str, str]) -> RunFileResponse:
         """Answer a gateway's queries as those of a scheduler, or another request of a dry run."""
         current_project.set(request.project)
         fields: dict[str, Any] = {"project": request.project, "code_address": request.code_address}
         fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
         dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.
         try:
-            if request.action == "forecast":
-                cached = await self._files.open(dispatch).load(request.layers)
-                forecast = ForecastRequest.model_validate(request.listing)
-                found = await run_in_thread(forecast_publishing, forecast, cached, self._files.access)
-                return RunFileResponse(page=found)
-            if request.listing is not None:
-                page = await read_page(
-                    ListingSpec(**request.listing), self._files.open(dispatch), request.layers, self._files.access,
-                    get_object_store=self._files.url_inputs.get_transfer, site=self._files.stores.site,
-                )  # fmt: skip
-                return RunFileResponse(page=page.model_dump())
-            if request.action == "deleted":
-                return RunFileResponse(tasks=await self._files.open(dispatch).list_deleted(request.layers))
-            return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
+            match action:
+                case ForecastPublishing():
+                    cached = await self._files.open(dispatch).load(request.layers)
+                    forecast = ForecastRequest.model_validate(action.forecast)
+                    found = await run_in_thread(forecast_publishing, forecast, cached, self._files.access)
+                    return RunFileResponse(page=found)
+                case ListItems():
+                    page = await read_page(
+                        ListingSpec(**action.listing), self._files.open(dispatch), request.layers, self._files.access,
+                        get_object_store=self._files.url_inputs.get_transfer, site=self._files.stores.site,
+                    )  # fmt: skip
+                    return RunFileResponse(page=page.model_dump())
+                case FindDeleted():
+                    return RunFileResponse(tasks=await self._files.open(dispatch).list_deleted(request.layers))
+                case AnswerQueries():
+                    answers = await self.answer(dispatch, action.queries, env, lambda _: None, is_dry_run=True)
+                    return RunFileResponse(answers=answers)
         except TaskFailedError as error:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
 
@@ -391,9 +414,13 @@ class InputExaminer:
             await run_in_thread(check_complete, project_dir, spec, task, OutputPlaces(project_dir, spec, reader.access))
         return await run_in_thread(select_touched_outputs, spec, request, previous, reader, project_dir)
 
-    def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
+    def _start_batch(
+        self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter, *, is_dry_run: bool = False
+    ) -> _Batch:
         files = self._files.open(dispatch, report_wait)
-        batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests, env), env)
+        batch = _Batch(
+            dispatch, files, SourceReader(self._files.access, files.local.digests, env), env, is_dry_run=is_dry_run
+        )
         batch.versions = None if batch.is_dry_run else self._files.open_versions(dispatch)
         return batch
 
@@ -407,28 +434,28 @@ class InputExaminer:
             try:
                 found.append(self._prepare(batch, query))
             except (OSError, TaskFailedError, ValidationError) as error:
-                found.append(None if query.trace else error)
+                found.append(None if isinstance(query, TraceQuery) else error)
             if time.monotonic() > until_s:
                 break
         return found
 
     def _prepare(self, batch: _Batch, query: InputQuery) -> SelectedInputs | RepeatedTrace | None:
-        if query.trace:
+        if isinstance(query, TraceQuery):
             repeated = repeat_trace(query.trace, batch.reader)
             if repeated is None:  # The job may have other files now, so the trace must not fix any versions.
                 return None
             batch.program_names.update(repeated.trace.software.programs)
             return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
-        if _is_new_job(query) and not (query.is_size_only or query.touch or query.needs_total_size):
+        if isinstance(query, DigestQuery | LinkedQuery):
             return self._select(batch, JobSpec.model_validate(query.job), query)
         return None
 
-    def _confirm_versions(self, batch: _Batch, query: InputQuery, trace: InputTrace, files: Sequence[Entry]) -> bool:
+    def _confirm_versions(self, batch: _Batch, query: TraceQuery, trace: InputTrace, files: Sequence[Entry]) -> bool:
         """Return whether the run uses these versions of the files of a trace. This blocks."""
         sources = [entry for entry in files if entry.path in trace.fixed]
         return batch.versions is None or batch.versions.confirm(query.n, batch.files.local, sources, trace.code)
 
-    async def _check_trace(self, batch: _Batch, query: InputQuery, repeated: RepeatedTrace) -> bool:
+    async def _check_trace(self, batch: _Batch, query: TraceQuery, repeated: RepeatedTrace) -> bool:
         """Return whether a trace still holds."""
         trace = repeated.trace
         absolute: Sequence[Entry] = []
@@ -443,56 +470,62 @@ class InputExaminer:
             return False
         return not trace.absolute.declared or await run_in_thread(self._confirm_versions, batch, query, trace, absolute)
 
-    async def _answer(
-        self, batch: _Batch, query: InputQuery, selected: SelectedInputs | RepeatedTrace | None,
+    async def _answer(  # noqa: PLR0911 - one for each kind
+        self, batch: _Batch, query: InputQuery, prepared: SelectedInputs | RepeatedTrace | None,
         report_wait: WaitReporter,
     ) -> InputDigests:  # fmt: skip
-        if query.trace or isinstance(selected, RepeatedTrace):
-            if (
-                query.expected
-                and isinstance(selected, RepeatedTrace)
-                and await self._check_trace(batch, query, selected)
-            ):
-                return InputDigests(n=query.n, digest=query.expected.input_digest)
-            return InputDigests(n=query.n, is_outdated=True)
-        if query.is_size_only or query.touch is not None or query.needs_total_size:
-            return await self._answer_without_reading(batch, query, report_wait)
-        if selected is not None:
-            now = await self._resolve(batch, selected, report_wait)
-            if query.time_s is None or query.recorded is None:
+        match query:
+            case TraceQuery():
+                holds = isinstance(prepared, RepeatedTrace) and await self._check_trace(batch, query, prepared)
+                return InputDigests(
+                    n=query.n, digest=query.expected.input_digest if holds else "", is_outdated=not holds
+                )
+            case DigestQuery() | LinkedQuery():
+                assert isinstance(prepared, SelectedInputs)
+                now = await self._resolve(batch, prepared, report_wait)
+                if isinstance(query, LinkedQuery):
+                    return await self._answer_linked(batch, query, now)
                 return now.to_answer(query.n)
-            change, doubt = await self._find_difference(batch, query, query.time_s, now)
-            is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
-            digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
-            outputs = await self._discount_own_changes(batch, query, selected)
-            fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs, "trace": ""}
-            return now.to_answer(query.n, digest).model_copy(update=fields | {"doubt": doubt[:_MAX_PROBLEM_LENGTH]})
-        assert query.time_s is not None
+            case ChangeQuery():
+                return await self._answer_change(batch, query)
+            case StartQuery():
+                return await self._answer_start(batch, query)
+            case TouchQuery():
+                return await self._answer_touch(batch, query)
+            case TotalSizeQuery():
+                return InputDigests(n=query.n, size_bytes=await self._measure_declared(batch, query, report_wait))
+
+    async def _answer_linked(self, batch: _Batch, query: LinkedQuery, now: ResolvedInputs) -> InputDigests:
+        change, doubt = await self._find_difference(batch, query, now)
+        is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
+        digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
+        outputs = await self._discount_own_changes(batch, query, now.selected)
+        fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs, "trace": ""}
+        return now.to_answer(query.n, digest).model_copy(update=fields | {"doubt": doubt[:_MAX_PROBLEM_LENGTH]})
+
+    async def _answer_change(self, batch: _Batch, query: ChangeQuery) -> InputDigests:
         doubt = ""
         try:
-            change, doubt = await self._find_difference(batch, query, query.time_s)
+            change, doubt = await self._find_difference(batch, query)
         except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
             if error.cause not in (FailureCause.ERROR, FailureCause.REJECTED):
                 raise
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH], doubt=doubt[:_MAX_PROBLEM_LENGTH])
 
-    async def _answer_without_reading(
-        self, batch: _Batch, query: InputQuery, report_wait: WaitReporter
-    ) -> InputDigests:
-        if query.needs_total_size:
-            return InputDigests(n=query.n, size_bytes=await self._measure_declared(batch, query, report_wait))
-        if query.touch is None:
-            if query.job.get("code"):  # The client that has uploaded the workflow could not look for these.
-                paths = map(get_input_path, JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT).inputs)
-                if declared := [path for path in paths if path.startswith("/") and "{{" not in path]:
-                    await self._files.host.inspect(batch.dispatch.project, AbsoluteInputs(declared, (), is_fast=True))
-            return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
+    async def _answer_start(self, batch: _Batch, query: StartQuery) -> InputDigests:
+        if query.job.get("code"):  # The client that has uploaded the workflow could not look for these.
+            paths = map(get_input_path, JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT).inputs)
+            if declared := [path for path in paths if path.startswith("/") and "{{" not in path]:
+                await self._files.host.inspect(batch.dispatch.project, AbsoluteInputs(declared, (), is_fast=True))
+        return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
+
+    async def _answer_touch(self, batch: _Batch, query: TouchQuery) -> InputDigests:
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
         await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None), query.task)
         return InputDigests(n=query.n)
 
-    async def _measure_declared(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> int:
+    async def _measure_declared(self, batch: _Batch, query: TotalSizeQuery, report_wait: WaitReporter) -> int:
         """Return the total size of a job's declared inputs, without companions and files that it only names."""
         spec = JobSpec.model_validate(query.job)
         inputs = await run_in_thread(self._list_unread, batch, spec, query)
@@ -505,7 +538,7 @@ class InputExaminer:
         declared = PathPatterns(map(get_input_path, spec.inputs))
         return sum(size_bytes for path, size_bytes in sizes.items() if path in declared)
 
-    def _list_unread(self, batch: _Batch, spec: JobSpec, query: InputQuery) -> JobInputs:
+    def _list_unread(self, batch: _Batch, spec: JobSpec, query: JobQuery) -> JobInputs:
         """List a job's inputs without reading any of them. This blocks."""
         is_private = self._files.get_project_dir(spec) is None
         upload = _unwrap(batch.uploads.get(spec.code)) if is_private else None
@@ -513,7 +546,7 @@ class InputExaminer:
         resolver = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload)
         return resolver.resolve(is_private=is_private)
 
-    def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
+    def _measure_copies(self, batch: _Batch, query: StartQuery) -> int:
         """Return the bytes that a job would get copied of those inputs that exist already. This blocks.
 
         Raises:
@@ -545,32 +578,32 @@ class InputExaminer:
             examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, given, places=places)
         return 0
 
-    async def _discount_own_changes(self, batch: _Batch, query: InputQuery, selected: SelectedInputs) -> str | None:
+    async def _discount_own_changes(self, batch: _Batch, query: LinkedQuery, selected: SelectedInputs) -> str | None:
         """Return the `project_outputs` of a finished job, as if the later jobs of its chain had not written there."""
         recorded = query.recorded
-        assert recorded is not None
         if selected.project_dir is None or recorded.matches_project(selected.project_outputs):
             return selected.project_outputs
         writes = (await self._load_chain(batch, query)).writes
         is_intact = await run_in_thread(
-            self._files.writes.has_only_own_changes, selected.spec, selected.project_dir, writes, query.time_s or 0.0
+            self._files.writes.has_only_own_changes, selected.spec, selected.project_dir, writes, query.time_s
         )
         return (recorded.left or recorded.output_digest) if is_intact else selected.project_outputs
 
-    async def _load_chain(self, batch: _Batch, query: InputQuery) -> ChainFiles:
+    async def _load_chain(self, batch: _Batch, query: ComparingQuery) -> ChainFiles:
         if query.chain not in batch.chains:
             all_writes = Writes({})
             if query.chain is not None:
                 all_writes = await run_in_thread(self._files.writes.open_write_log(query.chain).load)
-            writes = all_writes.without_results_of(batch.dispatch.run) if query.is_linked else all_writes
+            writes = all_writes.without_results_of(batch.dispatch.run) if isinstance(query, LinkedQuery) else all_writes
             batch.chains[query.chain] = ChainFiles(writes, all_writes, ObservedFiles(batch.reader, writes))
         return batch.chains[query.chain]
 
     async def _find_difference(
-        self, batch: _Batch, query: InputQuery, time_s: float, now: ResolvedInputs | None = None
+        self, batch: _Batch, query: ComparingQuery, now: ResolvedInputs | None = None
     ) -> Difference:
         """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
         recorded = query.recorded
+        time_s = query.time_s
         if recorded is not None and (sources := list_sources(query.job)):
             list_remote = partial(list_remote_glob_items, site=self._files.stores.site, wait_for_host=False)
             digest = await hash_sources(query.job, batch.reader, self._files.url_inputs.get_transfer, list_remote)
@@ -617,7 +650,12 @@ class InputExaminer:
         return found if found.change else Difference(doubt=found.doubt or doubt)
 
     def _compare_with_record(
-        self, query: InputQuery, chain: ChainFiles, changes: ChangeFinder, entries: Sequence[Entry], now: ResolvedInputs
+        self,
+        query: ComparingQuery,
+        chain: ChainFiles,
+        changes: ChangeFinder,
+        entries: Sequence[Entry],
+        now: ResolvedInputs,
     ) -> Difference:
         """Say how the inputs of a succeeded job differ from those with which it ran, if so. This blocks."""
         assert query.recorded is not None
@@ -655,7 +693,7 @@ class InputExaminer:
         return compare_uncached(old, new, is_certain, is_function=spec.function is not None)
 
     def _select(
-        self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
+        self, batch: _Batch, spec: JobSpec, job: JobQuery | Dispatch, given: Manifest | None = None
     ) -> SelectedInputs:
         """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
         spec = self._files.adapt_arguments(spec)
@@ -681,7 +719,7 @@ class InputExaminer:
         )
         if given is None and spec.upstream_outputs:
             _check_named_inputs(spec, inputs, batch.reader)
-        has_finished = given is not None or (isinstance(job, InputQuery) and job.recorded is not None)
+        has_finished = given is not None or isinstance(job, LinkedQuery)
         if not has_finished:
             check_replaced_directories(spec, spec.outputs, upstream, is_private=project_dir is None)
         fix_versions = None
@@ -701,7 +739,7 @@ class InputExaminer:
             outputs = digest_absent_files(absent, outputs or "") if absent else outputs
         software = self._name_software(spec, inputs)
         batch.program_names.update(software.programs)
-        is_measured = project_dir is None and (isinstance(job, InputQuery) or job.is_cached)
+        is_measured = project_dir is None and (isinstance(job, JobQuery) or job.is_cached)
         copied_bytes = self._copies.measure(spec, inputs.entries, batch.files.local) if is_measured else 0
         return SelectedInputs(
             spec, inputs, upstream, project_dir, outputs, software, fix_versions, copied_bytes, hash_layers(job.layers)
@@ -911,11 +949,6 @@ class InputExaminer:
                     for earlier in self._history.list_replaced_by_warrener(environment, packages)
                 ]
         return digests
-
-
-def _is_new_job(query: InputQuery) -> bool:
-    """Return whether a query is about a job that has yet to run, and not only about changes since an earlier one."""
-    return query.time_s is None or (query.is_linked and query.recorded is not None)
 
 
 def _unwrap(result: T | Exception) -> T:

@@ -18,8 +18,16 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import FilesRequest, InputQuery, Layer, MergeRequest
-from warrener.messages.run_files import RunFileRequest
+from warrener.messages.file_requests import (
+    DigestQuery,
+    FilesRequest,
+    MergeRequest,
+)
+from warrener.messages.files import Layer
+from warrener.messages.run_files import (
+    AnswerQueries,
+    RunFileRequest,
+)
 from warrener.model.ids import InstanceId
 from warrener.model.task_kinds import TaskKind
 from warrener.targets import programs
@@ -53,9 +61,9 @@ class Jobs:
 
     async def ask(self, bodies: Sequence[dict[str, Any]]) -> list[Any]:
         """Return the answers to one batch of queries."""
-        queries = [InputQuery(n=0, job={"directory": str(self.project), **body}) for body in bodies]
+        queries = [DigestQuery(n=0, job={"directory": str(self.project), **body}) for body in bodies]
         return await self._files.examiner.answer(
-            Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print
+            Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print, is_dry_run=True
         )
 
     async def run(self, script: str, layers: Sequence[Layer] = (), **fields: Any) -> list[Layer]:
@@ -243,6 +251,7 @@ def test_source_reader_resolves_paths_as_the_system_does(tmp_path: Path) -> None
 @pytest.mark.parametrize(("project", "is_allowed"), [("project", True), ("other", False)])
 async def test_dry_run_reads_only_the_staging_root_of_its_project(jobs: Jobs, project: str, is_allowed: bool) -> None:
     jobs._files.access = LocalAccess((jobs.project.with_name("{project}"),))
-    query = InputQuery(n=0, job={"argv": ["true"], "directory": str(jobs.project), **NOTES})
-    response = await jobs._files.examiner.examine(RunFileRequest(project=project, action="inputs", queries=[query]), {})
+    query = DigestQuery(n=0, job={"argv": ["true"], "directory": str(jobs.project), **NOTES})
+    action = AnswerQueries(queries=[query])
+    response = await jobs._files.examiner.examine(RunFileRequest(project=project, action=action), action, {})
     assert bool(response.model_dump()["answers"][0].get("digest")) == is_allowed

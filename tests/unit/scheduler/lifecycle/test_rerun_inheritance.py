@@ -14,7 +14,9 @@ from tests.support import scheduler_harness
 from tests.support.events_harness import EventsHarness
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
-from warrener.messages.files import InputQuery
+from warrener.messages.file_requests import (
+    InputQuery,
+)
 from warrener.model.ids import TaskRef
 from warrener.model.task_kinds import TaskKind
 
@@ -117,7 +119,7 @@ def edit_script(driver: RunDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     edited_s = driver.harness.now.timestamp()
 
     def answer(query: InputQuery) -> dict[str, Any]:
-        return {"n": query.n, "change": "ship.sh changed" if (query.time_s or 0) < edited_s else ""}
+        return {"n": query.n, "change": "ship.sh changed" if getattr(query, "time_s", 0) < edited_s else ""}
 
     monkeypatch.setattr(scheduler_harness, "_answer_query", answer)
     driver.settle()

@@ -12,7 +12,10 @@ from tests.support.run_driver import RunDriver
 from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, answer_file_request, job, submit_run
 from warrener.core.errors import FailureCause
-from warrener.messages.files import FILES_FIELD, MAX_LAYERS, UNKNOWN_MANIFEST, FilesRequest, Layer, TaskFiles
+from warrener.messages.file_requests import (
+    FilesRequest,
+)
+from warrener.messages.files import FILES_FIELD, MAX_LAYERS, UNKNOWN_MANIFEST, Layer, TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.lifecycle.files import layers as file_layers

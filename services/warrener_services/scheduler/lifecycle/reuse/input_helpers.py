@@ -8,6 +8,7 @@ from contextlib import suppress
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.errors import FailureCause
+from warrener.messages.file_requests import get_query_kind
 from warrener.messages.files import FILES_FIELD, InputDigests
 from warrener.model.alerts import to_single_line
 from warrener.model.ids import TaskRef
@@ -71,7 +72,7 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
 
 def _is_size_query(request: StoredSpec, row: TaskRow) -> bool:
     queries = request.fields.get(FILES_FIELD, {}).get("queries", ())
-    return any(query["n"] == row.n and "needs_total_size" in query for query in queries)
+    return any(query["n"] == row.n and get_query_kind(query) == "total_size" for query in queries)
 
 
 def _apply_size(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:

@@ -47,18 +47,19 @@ def request_input_digests(
         expected: The cached result that it will probably reuse.
         earlier: The same job in an earlier run of the chain, where it has succeeded. What that has written itself is
             not a change.
-        has_side_effects: See `InputQuery`.
+        has_side_effects: See `ComparingQuery`.
         changed_since: With this, the worker only says whether a source has changed since that time.
     """
     if (layers := provide_layers(tick, row)) is None:
         return
     query = build_full_query(row, job, layers, expected)
     if changed_since is not None:
+        query.fields["kind"] = "change"
         query.fields["time_s"] = changed_since.timestamp()
     elif earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
         query.fields["recorded"] = parse_task_files(earlier.files)
         query.fields["time_s"] = earlier.finished_at.timestamp()
-        query.fields["is_linked"] = True
+        query.fields["kind"] = "linked"
         if has_side_effects:
             query.fields["has_side_effects"] = True
             if earlier.wait_state.cache_hit is None:
@@ -80,7 +81,7 @@ def check_input_size(tick: Tick, row: TaskRow) -> bool:
         tick.fail(row, FailureCause.TEMPLATE, str(error))
         return False
     if (layers := provide_layers(tick, row)) is not None:
-        wait_for_answer(tick, _build_query(row, job, None, {"job": job, "layers": layers, "needs_total_size": True}))
+        wait_for_answer(tick, _build_query(row, job, None, {"kind": "total_size", "job": job, "layers": layers}))
     return False
 
 
@@ -88,7 +89,8 @@ def build_full_query(
     row: TaskRow, job: Mapping[str, Json], layers: Sequence[Layer], expected: ResultCacheEntryRow | None
 ) -> PendingQuery:
     """Return a query that has the rendered spec of a job, and not just a trace."""
-    return _build_query(row, job, expected, {"job": job, "layers": layers, "is_fast": row.spec.has_fast_inputs})
+    fields: dict[str, Json] = {"kind": "digest", "job": job, "layers": layers, "is_fast": row.spec.has_fast_inputs}
+    return _build_query(row, job, expected, fields)
 
 
 def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> list[PendingQuery]:
@@ -102,7 +104,8 @@ def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> l
         if "ttl" not in task.options or not build_traced_work(tick, task, result).has_expired(result, tick.now):
             prechecks = tick.state.runs.prechecks.setdefault(task.row.run, {})
             prechecks[task.row.n] = Precheck(trace_id, result.key, is_traced=True)
-            queries.append(_build_query(task.row, task.spec["template"], result, {"trace": result.trace}))
+            fields: dict[str, Json] = {"kind": "trace", "trace": result.trace}
+            queries.append(_build_query(task.row, task.spec["template"], result, fields))
     return queries
 
 
