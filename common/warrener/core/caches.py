@@ -21,21 +21,28 @@ class TextCache(Generic[T]):
         """Create an empty cache. The values need many times as much memory as the `capacity_chars` of their keys."""
         self._entries = LRUCache[str, tuple[int, T]](capacity_chars, getsizeof=itemgetter(0))
         self._lock = Lock()
+        self._latest: tuple[str, T] | None = None
+        """The latest hit. Most callers ask for the same text many times in a row."""
 
     def get(self, text: str) -> T | None:
         """Return the value for a text, or None if it is not cached."""
+        if (latest := self._latest) is not None and latest[0] is text:
+            return latest[1]
         with self._lock:
             entry = self._entries.get(text)
+            self._latest = None if entry is None else (text, entry[1])
         return None if entry is None else entry[1]
 
     def put(self, text: str, value: T, *, min_chars: int = 0) -> None:
         """Cache a value unless it exceeds the capacity. It counts as the length of `text`, or at least `min_chars`."""
         with self._lock, suppress(ValueError):
+            self._latest = None
             self._entries[text] = max(len(text), min_chars), value
 
     def clear(self) -> None:
         """Remove all values."""
         with self._lock:
+            self._latest = None
             self._entries.clear()
 
 

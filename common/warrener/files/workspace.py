@@ -220,7 +220,7 @@ def collect_outputs(site: SiteLayout, ref: AttemptRef, project: str) -> Collecte
 
 def get_job_dir(site: SiteLayout, ref: AttemptRef, inputs: Iterable[str]) -> Path:
     """Return the private directory of a job with these declared inputs."""
-    return site.get_attempt_work_dir(ref) / f"files/{_get_nesting(inputs)}"
+    return site.get_attempt_work_dir(ref, f"files/{_get_nesting(inputs)}")
 
 
 def _get_nesting(paths: Iterable[str]) -> str:

@@ -27,6 +27,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 
 from warrener.model.ids import DEFAULT_PROJECT, AttemptRef, RunId, WorkerName
@@ -48,89 +49,90 @@ class SiteLayout:
 
     @property
     def runs_dir(self) -> Path:
-        return self.root / "runs"
+        return self._locate("runs")
 
     @property
     def stores_dir(self) -> Path:
-        return self.root / "store"
+        return self._locate("store")
 
     def get_store_dir(self, project: str) -> Path:
-        return self.stores_dir / project
+        return self._locate(f"store/{project}")
 
     @property
     def code_dir(self) -> Path:
-        return self.root / "code"
+        return self._locate("code")
 
     def get_code_dir(self, project: str, digest: str) -> Path:
-        return self.code_dir / project / digest
+        return self._locate(f"code/{project}/{digest}")
 
-    def get_attempt_work_dir(self, ref: AttemptRef) -> Path:
-        return self.root / f"work/{ref.file_name}"
+    def get_attempt_work_dir(self, ref: AttemptRef, below: str = "") -> Path:
+        """Return the directory of an attempt's `Workspace`, or a path `below` it."""
+        return self._locate(f"work/{ref.file_name}/{below}")
 
     def get_input_list(self, ref: AttemptRef) -> Path:
-        return self.root / f"work/{ref.file_name}/record"
+        return self.get_attempt_work_dir(ref, "record")
 
     def get_trace(self, ref: AttemptRef, step: str) -> Path:
-        return self.get_attempt_work_dir(ref) / f"trace.{step}"
+        return self.get_attempt_work_dir(ref, f"trace.{step}")
 
     @property
     def work_dir(self) -> Path:
-        return self.root / "work"
+        return self._locate("work")
 
     @property
     def failed_dir(self) -> Path:
-        return self.root / "failed"
+        return self._locate("failed")
 
     def get_failed_dir(self, ref: AttemptRef) -> Path:
-        return self.root / f"failed/{ref.run}/{ref.n}"
+        return self._locate(f"failed/{ref.run}/{ref.n}")
 
     @property
     def owners_dir(self) -> Path:
-        return self.root / "owners"
+        return self._locate("owners")
 
     @property
     def input_cache_dir(self) -> Path:
-        return self.root / "inputs"
+        return self._locate("inputs")
 
     @property
     def digests_dir(self) -> Path:
-        return self.root / "digests"
+        return self._locate("digests")
 
     @property
     def packages_dir(self) -> Path:
-        return self.root / "packages"
+        return self._locate("packages")
 
     @property
     def sources_dir(self) -> Path:
-        return self.root / "sources"
+        return self._locate("sources")
 
     @property
     def journals_dir(self) -> Path:
-        return self.root / "journals"
+        return self._locate("journals")
 
     @property
     def environments_dir(self) -> Path:
-        return self.root / "envs"
+        return self._locate("envs")
 
     @property
     def env_links_dir(self) -> Path:
-        return self.root / "env-links"
+        return self._locate("env-links")
 
     @property
     def logs_dir(self) -> Path:
-        return self.root / "logs"
+        return self._locate("logs")
 
     @property
     def attempts_dir(self) -> Path:
-        return self.root / "attempts"
+        return self._locate("attempts")
 
     @property
     def failover_dir(self) -> Path:
-        return self.root / "failover"
+        return self._locate("failover")
 
     @property
     def remote_dir(self) -> Path:
-        return self.root / "remote"
+        return self._locate("remote")
 
     def list_private_dirs(self) -> list[Path]:
         """Return all directories other than `runs_dir` that may be created in the root."""
@@ -142,4 +144,13 @@ class SiteLayout:
         ]
 
     def get_spool_dir(self, worker: WorkerName) -> Path:
-        return self.root / "spool" / worker
+        return self._locate("spool") / worker
+
+    def _locate(self, name: str) -> Path:
+        return _join(str(self.root), name)
+
+
+@lru_cache(maxsize=1024)
+def _join(root: str, name: str) -> Path:
+    """Return a shared path. Each job asks for the same ones many times, and parsing them is slow."""
+    return Path(root, name)

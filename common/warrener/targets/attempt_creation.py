@@ -54,7 +54,7 @@ def prepare_local_attempt(
     """Create a job's attempt directory and cgroups if needed. Return whether a runner already has the job."""
     if has_runner(directory):
         return True
-    job = replace(job, argv=_select_argv(job))
+    job = job.with_changes(argv=_select_argv(job))
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
     # A power failure ends a job's lease, so its task is retried whether or not the directory survives.
     sync = math.isinf(job.lease_until_s)
@@ -70,7 +70,7 @@ def describe_listed_job(directory: Path, job: Job, metadata: str, cgroups: Cgrou
     """Create a job's cgroups if needed, and return what the runner of its list gets. Raises `OSError` on failure."""
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
     # It starts right after it was staged, so no purge has to be looked for.
-    bare = replace(job, argv=_select_argv(job), env={}, input_list="")
+    bare = job.with_changes(argv=_select_argv(job), env={}, input_list="")
     spec = encode_spec(bare, f"{get_output_dir(directory)}/{OUTPUT_FILE}", cgroup_dirs)
     return ListedJob(
         os.fsencode(directory.name),
@@ -132,7 +132,7 @@ def prepare_checkpoint(job: Job) -> Job:
         if other.name.isdecimal() and int(other.name) < int(state.name):
             move_to_trash(state.parent, other.name)
     empty_trash(state.parent, lambda: None)
-    return replace(job, env={**job.env, "WARRENER_RESUME": "1"}) if any(state.iterdir()) else job
+    return job.with_changes(env={**job.env, "WARRENER_RESUME": "1"}) if any(state.iterdir()) else job
 
 
 def write_job_files(directory: Path, files: Mapping[str, str]) -> None:

@@ -51,7 +51,7 @@ from warrener.worker.persistence.running_attempts import RunningAttemptTable
 from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
-from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
+from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender
 from warrener.worker.slots import SlotAllocator, is_direct
 
 if TYPE_CHECKING:
@@ -545,7 +545,7 @@ class AttemptManager:
         self._forget(attempt)
         if attempt.result is None:
             self._log_sender.drop(attempt)
-            self._spawn_tracked(clean_up_attempt(self._executor, attempt.ref))
+            self._spawn_tracked(self._spooled_reports.remove_files(attempt.ref))
             return
         crash_point("worker.executed")
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)

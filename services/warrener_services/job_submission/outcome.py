@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, NoReturn, cast
 
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.formats.json_utils import Json
@@ -133,12 +133,12 @@ def get_function_result(output: Json) -> Json:
 class UsedFiles(BaseModel):
     """The paths that a function has used besides its inputs and outputs. See `FileWatcher.finish`."""
 
-    read: list[str] = []
-    missed: list[str] = []
-    absent: list[str] = []
-    written: list[str] = []
-    unwatched: list[str] = []
-    own_variables: list[str] = []
+    read: list[str] = Field(default_factory=list)
+    missed: list[str] = Field(default_factory=list)
+    absent: list[str] = Field(default_factory=list)
+    written: list[str] = Field(default_factory=list)
+    unwatched: list[str] = Field(default_factory=list)
+    own_variables: list[str] = Field(default_factory=list)
     """The variables for which it has not got its caller's value. See `warrener.sdk.caller.state`."""
 
 

@@ -187,9 +187,8 @@ class SpooledReportSender:
     ) -> None:
         self._instance = instance
         self._spool = spool
-        self._executor = executor
         self._log_sender = log_sender
-        self._keeps_files = isinstance(executor, RecoverableExecutor)
+        self._file_keeper = executor if isinstance(executor, RecoverableExecutor) else None
         self._entries: dict[AttemptRef, _PendingReport] = {}
         self._unwritten: list[_PendingReport] = []
         self._due_count = 0
@@ -333,7 +332,7 @@ class SpooledReportSender:
                 await self._write_new()
                 await self._write_late()
                 deleted = await self._delete_acknowledged()
-                for ref in deleted if self._keeps_files else ():
+                for ref in deleted if self._file_keeper is not None else ():
                     self._cleaning_up.add(ref)
                     cleanups.create_task(self._clean_up(ref))
 
@@ -382,9 +381,17 @@ class SpooledReportSender:
     async def _clean_up(self, ref: AttemptRef) -> None:
         """Remove an attempt's files. There may be millions, so this runs separately from the other reports."""
         async with self._cleanup_semaphore:
-            await clean_up_attempt(self._executor, ref)
+            await self.remove_files(ref)
         self._cleaning_up.discard(ref)
         self._progress_made.set()
+
+    async def remove_files(self, ref: AttemptRef) -> None:
+        """Remove an attempt's files through its executor, if that executor keeps any."""
+        try:
+            if self._file_keeper is not None:
+                await self._file_keeper.clean_up(ref)
+        except Exception as error:
+            log.exception("executor failed to clean up an attempt", attempt=str(ref), error=str(error))
 
     # ── Sending ──
 
@@ -429,15 +436,6 @@ class SpooledReportSender:
         for entry in batch:
             entry.log_chunks = ()
         return True
-
-
-async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
-    """Remove an attempt's files through its executor, if that executor keeps any."""
-    if isinstance(executor, RecoverableExecutor):
-        try:
-            await executor.clean_up(ref)
-        except Exception as error:
-            log.exception("executor failed to clean up an attempt", attempt=str(ref), error=str(error))
 
 
 def _group_reports(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:

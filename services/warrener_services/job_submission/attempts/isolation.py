@@ -7,7 +7,6 @@ The executor chooses one for each attempt. The modules that only some of them ne
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from warrener.fs.threads import run_in_thread
@@ -45,7 +44,7 @@ class Isolation:
 
     async def wrap(self, dispatch: Dispatch, spec: JobSpec, job: Job, mounts: Sequence[ContainerMount]) -> Job:
         """Return a staged job as its target must get it. `mounts` are what a container needs for its inputs."""
-        return replace(job, preload=await self._kind.choose_preload(dispatch, spec, job))
+        return job.with_changes(preload=await self._kind.choose_preload(dispatch, spec, job))
 
     async def check_inputs(self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str]) -> tuple[str, list[str]]:
         """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""
@@ -90,7 +89,7 @@ class SandboxIsolation(Isolation):
         code_dirs = self._kind.list_readable_dirs(dispatch, spec)
         with translate_os_errors("cannot prepare the job's sandbox"):
             command = await run_in_thread(build_sandbox, self._sandbox, site, dispatch, spec, code_dirs)
-        return replace(job, sandbox=command)
+        return job.with_changes(sandbox=command)
 
 
 class ContainerIsolation(Isolation):
@@ -101,7 +100,7 @@ class ContainerIsolation(Isolation):
     async def wrap(self, dispatch: Dispatch, spec: JobSpec, job: Job, mounts: Sequence[ContainerMount]) -> Job:
         assert job.container is not None
         mounts = [*job.container.mounts, *mounts, *self._kind.list_mounts(dispatch, spec)]
-        return replace(job, container=job.container._replace(mounts=mounts))
+        return job.with_changes(container=job.container._replace(mounts=mounts))
 
 
 class ConfinedIsolation(ContainerIsolation):
@@ -119,4 +118,4 @@ class ConfinedIsolation(ContainerIsolation):
         assert job.container is not None
         roots = await run_in_thread(list_root_mounts, job.container.mounts, self._files.access)
         mounts = [*roots, *self._kind.list_mounts(dispatch, spec)]
-        return replace(job, container=job.container._replace(mounts=mounts, is_confined=True))
+        return job.with_changes(container=job.container._replace(mounts=mounts, is_confined=True))

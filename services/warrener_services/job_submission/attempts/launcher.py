@@ -11,7 +11,6 @@ import json
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Literal
@@ -60,6 +59,7 @@ class JobLauncher:
 
     def __init__(self, target: Target, site: SiteLayout, worker: WorkerName) -> None:
         self._target = target
+        self._leasing_target = target if isinstance(target, LeaseEnforcingTarget) else None
         self._site = site
         self._worker = worker
         self.poller = JobStatusPoller(target)
@@ -74,7 +74,7 @@ class JobLauncher:
     async def start(self, assignment: AssignedAttempt, job: Job) -> JobHandle:
         """Start a job as soon as the target accepts it. If it exists by then, it is returned despite a stop request."""
         dispatch = assignment.dispatch
-        if dispatch.max_queued_s is not None and not isinstance(self._target, LeaseEnforcingTarget):
+        if dispatch.max_queued_s is not None and self._leasing_target is None:
             assignment.dispatch = dispatch.model_copy(update={"queued_until_s": time.time() + dispatch.max_queued_s})
         return await self._submit(assignment, job, self._start_semaphore)
 
@@ -85,7 +85,7 @@ class JobLauncher:
             JobNotStartedError: If the job has not started.
         """
         assert isinstance(self._target, LocalTarget)
-        job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
+        job = job.with_changes(lease_until_s=_get_lease_deadline_s(assignment))
         metadata = self.encode_metadata(assignment)
         started = await self._target.start_listed(assignment.ref, job, job_list, metadata=metadata)
         try:
@@ -135,7 +135,7 @@ class JobLauncher:
 
         If this coroutine is cancelled, it still waits for the target's answer, so that a started job is not forgotten.
         """
-        job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
+        job = job.with_changes(lease_until_s=_get_lease_deadline_s(assignment))
         starting = asyncio.ensure_future(
             self._target.start(assignment.ref, job, metadata=self.encode_metadata(assignment))
         )
@@ -163,8 +163,8 @@ class JobLauncher:
 
     async def set_lease(self, handle: JobHandle, until_s: float) -> None:
         """Let a job run until a time on the boot-time clock, if its target has leases."""
-        if isinstance(self._target, LeaseEnforcingTarget):
-            await self._target.extend_lease(handle, until_s)
+        if self._leasing_target is not None:
+            await self._leasing_target.extend_lease(handle, until_s)
 
     async def kill(self, handle: JobHandle, reason: Literal["cancelled", "revoked"]) -> JobFinished | JobLost:
         """Kill a job unless it has ended, and return its final status."""

@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -126,6 +125,7 @@ class JobStarter:
         self._max_suspension_s = max_suspension_s
         self._max_processes = max_processes
         self._enforces_lease = isinstance(target, LeaseEnforcingTarget)
+        self._provides_environment = isinstance(target, EnvironmentProvidingTarget)
         self._is_on_own_host = isinstance(target, LocalTarget) and files.host.is_local
         self.has_lists = self._is_on_own_host and type(target) is LocalTarget  # A plug-in may override `start`.
         self._has_host_limits = is_shared and self._is_on_own_host
@@ -176,13 +176,13 @@ class JobStarter:
         inherited = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
         activate = partial(self._files.activate_project, inherited, attempt.spec.directory)
         inherited = share(("variables", attempt.spec.directory), activate)
-        if isinstance(self._target, EnvironmentProvidingTarget):
+        if self._provides_environment:
             inherited = self._inherited_env.select_overrides(inherited)
         job = await self._build(attempt, self.get_spec(assignment), attempt.isolation.select_env(inherited))
         redactor = await _use_redactor(assignment, job)
         job = await self._add_command_settings(assignment, job)
         job = self._add_host_limits(assignment, job)
-        job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
+        job = self._prepare_submission(assignment, job.with_changes(received_ns=received_ns), redactor)
         is_plain = self.has_lists and type(attempt.isolation) is Isolation and job.checkpoint is None
         job_list = None
         if is_plain and on_staged is None and assignment.dispatch.on_lost == "retry":
@@ -206,7 +206,7 @@ class JobStarter:
         if on_staged is not None:
             on_staged()
         if job_list is not None and job.preload is None and isinstance(host := self._files.host, LocalJobHost):
-            job = replace(job, collect=host.defer_collect(assignment.ref, assignment.dispatch.project))
+            job = job.with_changes(collect=host.defer_collect(assignment.ref, assignment.dispatch.project))
         if job.preload is not None and isinstance(self._target, LocalTarget):
             attempt = attempt._replace(is_import_overdue=not await self._target.wait_for_imports(job))
         if job_list is not None:
@@ -229,7 +229,7 @@ class JobStarter:
             await await_uninterrupted(self._launcher.kill(handle, assignment.stop_reason or "revoked"))
             raise
         redactor = await _use_redactor(assignment, job)
-        job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
+        job = self._prepare_submission(assignment, job.with_changes(received_ns=received_ns), redactor)
         assignment.parsed_spec = None
         await self._launcher.resume(assignment, job)
         return LaunchedJob(attempt, _strip(assignment, job), handle, redactor)
@@ -297,19 +297,21 @@ class JobStarter:
         )
         if matches and spec.function is None:
             listed = await self._build(attempt, insert_matches(spec, matches), job.env)
-            job = replace(job, argv=listed.argv, before=listed.before, after=listed.after, env=listed.env)
+            job = job.with_changes(argv=listed.argv, before=listed.before, after=listed.after, env=listed.env)
         await self._checkpoints.restore(assignment)
         crash_point("worker.inputs-staged")
-        job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
+        job = job.with_changes(input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if rest is not None:  # The runner has another working directory.
-            job = replace(job, stage=rest, directory=Path(job.directory).absolute())  # noqa: ASYNC240
+            job = job.with_changes(stage=rest, directory=Path(job.directory).absolute())  # noqa: ASYNC240
         return await attempt.isolation.wrap(dispatch, spec, job, mounts)
 
     async def _add_command_settings(self, assignment: AssignedAttempt, job: Job) -> Job:
         """Return a job with the umask of its run's command, and on this host with that command's other settings."""
         command = await self._inherited_env.get_command(assignment.dispatch, assignment.report_wait)
         settings = command.process_settings if command is not None and self._is_on_own_host else ()
-        return replace(job, umask=await self._inherited_env.find_umask(assignment.dispatch), process_settings=settings)
+        return job.with_changes(
+            umask=await self._inherited_env.find_umask(assignment.dispatch), process_settings=settings
+        )
 
     def _add_host_limits(self, assignment: AssignedAttempt, job: Job) -> Job:
         if not self._has_host_limits:
@@ -318,17 +320,19 @@ class JobStarter:
         directories = [work_dir]
         if job.checkpoint is not None:
             directories.append(get_checkpoint_dir(self._site, assignment.dispatch))
-        return replace(job, own_dirs=[str(path.absolute()) for path in directories], max_processes=self._max_processes)
+        return job.with_changes(
+            own_dirs=[str(path.absolute()) for path in directories], max_processes=self._max_processes
+        )
 
     def _prepare_submission(self, assignment: AssignedAttempt, job: Job, redactor: SecretRedactor) -> Job:
         """Return a job with the limits that its target enforces, and keep what the worker needs while it runs."""
         self.redactors[assignment.ref] = redactor
         if assignment.dispatch.work is JobWork.TURN:  # The worker applies the timeout to each turn instead.
-            job = replace(job, timeout_s=None)
+            job = job.with_changes(timeout_s=None)
         if not self._enforces_lease:
             return job
         assignment.is_suspendable = assignment.dispatch.on_lost == "retry"
-        return replace(job, max_suspension_s=self._max_suspension_s)
+        return job.with_changes(max_suspension_s=self._max_suspension_s)
 
 
 async def _use_redactor(assignment: AssignedAttempt, job: Job) -> SecretRedactor:

@@ -54,7 +54,7 @@ class LocalJobHost:
         self._access = access
         self._digests = DigestCache(site.digests_dir)
         self._removals = Batcher(remove_trees or _remove_in_thread)
-        self._absolute_site = replace(site, root=site.root.absolute())
+        self._absolute_site = site if site.root.is_absolute() else replace(site, root=site.root.absolute())
 
     def get_store(self, project: str) -> LocalStore:
         return LocalStore(open_store(self.site, project))

@@ -118,11 +118,11 @@ class FunctionJobs:
 
     def get_support_dir(self, dispatch: Dispatch) -> Path:
         """Return where a job finds the entries of `list_support`."""
-        return self._files.host.site.get_attempt_work_dir(dispatch.ref).absolute() / "support"
+        return self._files.host.site.get_attempt_work_dir(dispatch.ref, "support").absolute()
 
     def get_values_dir(self, dispatch: Dispatch) -> Path:
         """Return where a job stores the values of its result."""
-        return self.get_support_dir(dispatch).with_name("results") / VALUES_DIR
+        return self._files.host.site.get_attempt_work_dir(dispatch.ref, f"results/{VALUES_DIR}").absolute()
 
     def get_code_dirs(self, dispatch: Dispatch, spec: JobSpec) -> dict[str, Path]:
         """Return the directories on this host with the `sdk` and with the workflow's `code`."""

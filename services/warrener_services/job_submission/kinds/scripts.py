@@ -61,7 +61,7 @@ class ScriptJobs(CommandJobs):
         self._files = job_files
 
     def _get_support_dir(self, dispatch: Dispatch) -> Path:
-        return self._files.host.site.get_attempt_work_dir(dispatch.ref).absolute() / "support"
+        return self._files.host.site.get_attempt_work_dir(dispatch.ref, "support").absolute()
 
     def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         support = self._get_support_dir(dispatch)

@@ -37,6 +37,7 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
 from warrener_services.control_plane.configuration.quotas import describe_full_storage
+from warrener_services.control_plane.db.rows.runs import UploadRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.scheduler.dispatch.grants import find_only_taker, grant_with_dispatch
 from warrener_services.scheduler.lifecycle.attempts import (
@@ -391,15 +392,23 @@ def _encrypt_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> dict[st
     return found
 
 
+def _find_upload(tick: Tick, row: TaskRow, digest: str) -> UploadRow | None:
+    """Return the manifest of a task's uploaded files. It stays while the run is active, but may also arrive later."""
+    known = tick.state.runs.uploads.setdefault(row.run, {})
+    if digest not in known and (row.project, digest) not in tick.attempts.missing_uploads:
+        if (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
+            tick.attempts.missing_uploads.add((row.project, digest))
+        else:
+            known[digest] = manifest
+    return known.get(digest)
+
+
 def _iter_upload_fields(tick: Tick, row: TaskRow, body: dict[str, Json]) -> Iterator[tuple[str, Json]]:
     """Yield the `code_address` field, which holds the signed download address of a task's uploaded files."""
     digest = (body.get("source") or body).get("code")
     if digest is None:
         return
-    known = tick.attempts.manifests
-    if (row.project, digest) not in known:
-        known[row.project, digest] = tick.tx.uploads.get_manifest(row.project, digest)
-    if (manifest := known[row.project, digest]) is None:
+    if (manifest := _find_upload(tick, row, digest)) is None:
         return
     until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())
     is_needed = any("parameter" in found for found in iter_references([*body.get("kwargs", {}).values()]))

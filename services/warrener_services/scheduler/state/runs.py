@@ -27,7 +27,7 @@ from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow
 from warrener_services.control_plane.db.rows.retention import DIGEST_CACHE_TTL
 from warrener_services.control_plane.db.rows.run_graphs import TaskGroupingRow
-from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.runs import RunRow, UploadRow
 from warrener_services.control_plane.db.rows.tasks import DependencyEdge, TaskRow
 from warrener_services.control_plane.rules.run_throttle import RunThrottle
 from warrener_services.control_plane.runs.layers import DependencyGraph
@@ -181,6 +181,8 @@ class UnfinishedRuns:
     earlier_runs: dict[RunId, list[EarlierRun]] = field(default_factory=dict)
     """For each linked run, the earlier runs of its chain, newest first."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
+    uploads: dict[RunId, dict[str, UploadRow]] = field(default_factory=dict)
+    """The manifests of the uploads that each run's tasks have used, by digest."""
     prechecks: dict[RunId, dict[int, Precheck]] = field(default_factory=dict)
     """The prechecks that no task has used yet, by task number."""
     work_keys: FIFOCache[tuple[TaskRef, int], WorkKey] = field(default_factory=lambda: FIFOCache(_MAX_WORK_KEYS))
@@ -230,6 +232,7 @@ class UnfinishedRuns:
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
         self.prechecks.pop(run, None)
+        self.uploads.pop(run, None)
         self.dependency_graphs.pop(run, None)
         self.item_needs.pop(run, None)
         for earlier in self.earlier_runs.pop(run, ()):

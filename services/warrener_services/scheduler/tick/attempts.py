@@ -13,7 +13,6 @@ from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.changes import AttemptChanges
 from warrener_services.control_plane.db.rows.logs_and_messages import LogChunkRow
-from warrener_services.control_plane.db.rows.runs import UploadRow
 from warrener_services.control_plane.db.rows.tasks import (
     AttemptUsageRow,
     EndedAttemptRow,
@@ -40,8 +39,8 @@ class TickAttempts:
     """The requests that would have sufficed for the jobs that succeeded in this tick."""
     suggested_memory: dict[tuple[str, str, str], int | None] = field(default_factory=dict)
     """The stored suggestions in bytes that this tick has read, by project, workflow and task."""
-    manifests: dict[tuple[str, str], UploadRow | None] = field(default_factory=dict)
-    """The uploads that dispatches name, by project and digest."""
+    missing_uploads: set[tuple[str, str]] = field(default_factory=set)
+    """The uploads that dispatches name but the database lacks, by project and digest."""
     rendered_specs: dict[tuple[TaskRef, int], str] = field(default_factory=dict)
     """The specs rendered in this tick, by task and attempt number."""
     boosted_priorities: dict[TaskRef, int] = field(default_factory=dict)
