@@ -154,6 +154,8 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
 
 
 _MAX_UNSPOOLED_S = 0.5
+_CLEANUP_HOLD_S = 0.2
+"""The files of a job that was shorter than this stay for this long, so that those of several are removed together."""
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
@@ -285,7 +287,10 @@ class SpooledReportSender:
         if (entry := self._entries.pop(ref, None)) is not None:
             crash_point("worker.receipt-received")
             self._acknowledged.append(entry)
-            self._write_needed.set()
+            if entry.is_spooled or entry.spooled.report.seconds > _CLEANUP_HOLD_S:
+                self._write_needed.set()
+            elif len(self._acknowledged) == 1:
+                asyncio.get_running_loop().call_later(_CLEANUP_HOLD_S, self._write_needed.set)
 
     def resend_all(self) -> None:
         """Resend all reports now, because a scheduler has just started and may have missed them."""
