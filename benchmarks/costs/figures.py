@@ -6,10 +6,10 @@ import re
 from collections.abc import Mapping
 
 BUDGETS: Mapping[str, Mapping[str, float]] = {
-    "job": {"core": 1_900, "templates": 2.1},
-    "call": {"core": 1_520, "templates": 0.1},
-    "step": {"core": 2_650, "templates": 0.1},
-    "unchanged": {"core": 280, "templates": 0.1},
+    "job": {"core": 1_800, "templates": 2.1},
+    "call": {"core": 1_400, "templates": 0.1},
+    "step": {"core": 2_600, "templates": 0.1},
+    "unchanged": {"core": 275, "templates": 0.1},
 }
 """The highest figures that the tests accept. They leave room for the noise of a busy machine.
 
