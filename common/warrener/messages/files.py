@@ -38,6 +38,8 @@ MAX_TRACE_CHARS = 4_000
 MAX_KNOWN_INPUTS = 16
 """The maximum number of `Dispatch.known_inputs`. A job with more results is examined before its dispatch."""
 
+RUN_FILE_REQUEST_KIND: Final = "run-file-request/2"
+"""The kind of a `RunFileRequest`, for workers that import its module only when they get one."""
 FILES_FIELD: Final = "files_request"
 """The field in the body of a dispatch that holds a `FilesRequest`, instead of a job or files to stage."""
 

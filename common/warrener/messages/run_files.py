@@ -15,7 +15,15 @@ from warrener.messages.file_requests import (
     InputQuery,
     JobQuery,
 )
-from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, Layer, LayerTask, UnixTime
+from warrener.messages.files import (
+    MAX_LAYERS,
+    MAX_QUERIES,
+    RUN_FILE_REQUEST_KIND,
+    InputDigests,
+    Layer,
+    LayerTask,
+    UnixTime,
+)
 
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
@@ -176,7 +184,7 @@ FileAction = FindFile | FetchFile | UpdateView | ListFiles | RememberPages | Sit
 class RunFileRequest(MessageBody):
     """A gateway's request to a job worker. The response is published with the routing key `reply.<token>`."""
 
-    kind: Literal["run-file-request/2"] = "run-file-request/2"
+    kind: Literal["run-file-request/2"] = RUN_FILE_REQUEST_KIND
     token: _RequestId = "0"  # noqa: S105 - the sender replaces it
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import structlog
 
@@ -18,10 +19,10 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.messages.dispatches import DuplicateWorkerNotice
+from warrener.messages.files import RUN_FILE_REQUEST_KIND
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest
 from warrener.messages.restarts import RestartRequest, RestartResponse
-from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import (
     SENSOR_CHECK_TIMEOUT_S,
     SensorCheck,
@@ -34,6 +35,9 @@ from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.executor import LogRetainingExecutor, RestartableExecutor, SensorExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.protocol.heartbeats import HeartbeatSender
+
+if TYPE_CHECKING:
+    from warrener.messages.run_files import RunFileRequest
 
 MAX_CONCURRENT_LOG_REQUESTS = 4
 """The maximum number of requests for full logs that are handled concurrently."""
@@ -73,7 +77,7 @@ class ControlMessageHandler:
         """Handle a control message."""
         if delivery.kind == FullLogRequest.KIND:
             self._schedule_log_reply(delivery)
-        elif delivery.kind == RunFileRequest.KIND:
+        elif delivery.kind == RUN_FILE_REQUEST_KIND:
             self._schedule_file_reply(delivery)
         elif delivery.kind == SensorCheckRequest.KIND:
             self._schedule_sensor_checks(delivery)
@@ -151,6 +155,8 @@ class ControlMessageHandler:
             self._active_sensor_checks -= 1
 
     def _schedule_file_reply(self, delivery: BrokerDelivery) -> None:
+        from warrener.messages.run_files import RunFileRequest
+
         for request in decode_deliveries([delivery], RunFileRequest):
             is_accepted = (
                 request.to == self._instance.identity.name

@@ -33,7 +33,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import InputDigests, TaskFiles
 from warrener.messages.reports import FullLogPage
-from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.usage_and_progress import (
     ResourceUsage,
@@ -48,6 +47,7 @@ from warrener.sdk.redaction import SecretRedactor
 from warrener.sdk.values.secret_arguments import Revealed, has_secrets, reveal
 
 if TYPE_CHECKING:
+    from warrener.messages.run_files import RunFileRequest, RunFileResponse
     from warrener.targets.job_lists import JobList
 
 S = TypeVar("S", bound=BaseModel)
