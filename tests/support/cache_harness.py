@@ -78,7 +78,7 @@ class CacheHarness(EventsHarness):
         gateway = super().gateway
         gateway.files = FileRequestHandler(self._files.stores)
         gateway.examine_jobs = lambda _queue, _env_id, request: self._files.examiner.examine(
-            request, self.inherited_env
+            request, request.action, self.inherited_env
         )
         return gateway
 

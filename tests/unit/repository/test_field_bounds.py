@@ -51,7 +51,8 @@ def walk_schema(
     if core_schema["type"] == "model-fields":
         for name, field in core_schema["fields"].items():
             yield from walk_schema(field["schema"], f"{path}.{name}", known)
-    for choice in core_schema.get("choices", ()):
+    choices = core_schema.get("choices", ())
+    for choice in choices.values() if isinstance(choices, dict) else choices:
         yield from walk_schema(choice[0] if isinstance(choice, tuple) else choice, path, known)
     for inner in () if is_json(core_schema) else WITHIN:
         schemas = core_schema.get(inner, [])

@@ -215,7 +215,8 @@ def test_edge_exists_whenever_some_item_reads_a_written_file(
         has_overlap([written.replace("<w>", w)], [read.replace("<r>", r)]) for r, w in product(_VALUES, repeat=2)
     )
     found = bool(edges({"b": job(read, for_each=sources[0]), "a": job("", written, for_each=sources[1])}))
-    assert found == is_real if all(are_known) else found >= is_real
+    is_exact = all(are_known) and "**" not in read  # Any output may be a directory in which `**` finds something.
+    assert found == is_real if is_exact else found >= is_real
 
 
 @pytest.mark.slow
