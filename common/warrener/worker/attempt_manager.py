@@ -557,6 +557,7 @@ class AttemptManager:
             log_chunks,
             hold_s=hold_s,
             is_recoverable=attempt.assignment.is_recoverable,
+            has_large_inputs=attempt.assignment.has_large_inputs,
         )
 
     # ── Direct calls ──

@@ -134,6 +134,8 @@ class AssignedAttempt:
     """The executor calls this once the job of such an attempt has started."""
     is_recoverable: bool = False
     """Whether nothing is lost if the worker crashes before the report is stored, because `recover` finds the work."""
+    has_large_inputs: bool = False
+    """Whether its job has got so many files or bytes that they should be removed as soon as possible."""
     is_unstarted: bool = False
     """Whether an earlier worker process has left the attempt in a list, and its job has never started."""
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+import pytest
+
 from tests.support.worker_harness import SITE, ScriptedExecutor, WorkerHarness, start_fake_scheduler, virtual_time
 from warrener.fs.threads import await_uninterruptibly
 from warrener.targets.base import JobHandle, JobNotStartedError
@@ -152,3 +154,21 @@ async def test_report_of_a_recoverable_job_is_spooled_only_if_its_receipt_is_lat
         await scheduler.send_receipts(report)
         await executor.wait_until(lambda: bool(executor.cleaned_up))
     assert not instance.spool.entries
+
+
+@pytest.mark.parametrize("has_large_inputs", [True, False])
+@virtual_time
+async def test_only_the_files_of_a_small_job_wait_for_those_of_others(has_large_inputs):
+    async def run(assignment):
+        assignment.is_recoverable = True
+        assignment.has_large_inputs = has_large_inputs
+
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run
+    async with WorkerHarness(scheduler, executor, SITE):
+        await send_and_grant(scheduler, "a")
+        await scheduler.send_receipts(await scheduler.next_report())
+        await asyncio.sleep(0.1)
+        assert bool(executor.cleaned_up) == has_large_inputs
+        await asyncio.sleep(0.2)
+        assert executor.cleaned_up

@@ -155,7 +155,7 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
 
 _MAX_UNSPOOLED_S = 0.5
 _CLEANUP_HOLD_S = 0.2
-"""The files of a job that was shorter than this stay for this long, so that those of several are removed together."""
+"""The files of a small job that was shorter than this stay this long, so that several are removed together."""
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
@@ -174,6 +174,7 @@ class _PendingReport:
     log_chunks: Sequence[LogChunk] = ()
     """The log chunks that must be sent before the report."""
     is_sent_first: bool = False
+    may_keep_files: bool = False
     is_spooled: bool = True
     """Whether the spool may have it."""
 
@@ -237,17 +238,19 @@ class SpooledReportSender:
         *,
         hold_s: float = 0.0,
         is_recoverable: bool = False,
+        has_large_inputs: bool = False,
     ) -> None:
         """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
 
         `instance_id` identifies the worker process to which the attempt was granted. The report waits up to `hold_s`
-        for the next ones, so that they share a sync, a message and the scheduler's commit. For `is_recoverable`, see
+        for the next ones, so that they share a sync, a message and the scheduler's commit. For the other options, see
         `AssignedAttempt`.
         """
         spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
         )
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
+        entry.may_keep_files = report.seconds <= _CLEANUP_HOLD_S and not has_large_inputs
         entry.is_sent_first = is_recoverable
         entry.is_spooled = not entry.is_sent_first
         self._entries[report.ref] = entry
@@ -287,7 +290,7 @@ class SpooledReportSender:
         if (entry := self._entries.pop(ref, None)) is not None:
             crash_point("worker.receipt-received")
             self._acknowledged.append(entry)
-            if entry.is_spooled or entry.spooled.report.seconds > _CLEANUP_HOLD_S:
+            if entry.is_spooled or not entry.may_keep_files:
                 self._write_needed.set()
             elif len(self._acknowledged) == 1:
                 asyncio.get_running_loop().call_later(_CLEANUP_HOLD_S, self._write_needed.set)

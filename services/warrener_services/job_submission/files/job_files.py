@@ -172,6 +172,7 @@ class JobFiles(JobStorage):
                 plan = plan._replace(support=await list_support(matches))
             rest = None
             is_small = _is_small(plan, resolved)
+            assignment.has_large_inputs = not is_small
             if assignment.job_list is not None and not is_small:  # It is staged when it has a slot of its own.
                 raise JobNotStartedError
             may_lack_contents = assignment.job_list is not None and (files.has_home or dispatch.code_address)
