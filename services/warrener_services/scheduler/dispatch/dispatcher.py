@@ -22,10 +22,10 @@ from operator import itemgetter
 
 from warrener.model.ids import WorkerName
 from warrener.model.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
-from warrener.model.resources import ResourceVector
+from warrener.model.resources import ONE_SLOT, ResourceVector
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_queues import TaskQueue
-from warrener.model.task_states import TaskRole, TaskTransition, WaitReason
+from warrener.model.task_states import TaskRole, TaskState, TaskTransition, WaitReason
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import ReservationGap
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -53,6 +53,7 @@ from warrener_services.scheduler.state.dispatch_credit import LONG_TASK_DURATION
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
+    BLOCKED_BY_CONTENTION,
     BLOCKED_BY_MATCH,
     BLOCKED_BY_PAUSE,
     BLOCKED_BY_RESERVE,
@@ -128,9 +129,19 @@ def _iter_dispatch_passes(tick: Tick) -> Iterator[tuple[tuple[object, ...], Pool
 
 
 def _wake_contended(tick: Tick, queue: PoolQueue) -> bool:
-    """Wake the ready queues that wait for capacity, unless the last pass was cut short. Return whether any may wait."""
-    return tick.state.attempts.queue_loads[queue].is_cut_short or tick.state.ready_queues.wake(
-        (BLOCKED_BY_CAPACITY, queue.task_queue), queue.pool
+    """Wake the ready queues that wait for capacity, unless the last pass was cut short.
+
+    Return whether tasks that need placement may still wait, in a ready queue or for their worker to claim them.
+    """
+    if tick.state.attempts.queue_loads[queue].is_cut_short:
+        return True
+    ready_queues = tick.state.ready_queues
+    have_others_waited = ready_queues.wake((BLOCKED_BY_CONTENTION, queue.task_queue), queue.pool)
+    if ready_queues.wake((BLOCKED_BY_CAPACITY, queue.task_queue), queue.pool):
+        return True
+    return have_others_waited and any(
+        row.state is TaskState.DISPATCHED and row.scheduling_key.need != ONE_SLOT and row.pool_queue == queue
+        for row in tick.state.attempts.in_flight.values()
     )
 
 
@@ -516,6 +527,9 @@ class _QueueDispatcher:
                 )
             )
             condition = failure.condition
+            seconds = get_expected_s(self._state.history, row)
+            if condition == BLOCKED_BY_CAPACITY and self._placer.suits_any_worker(row, scheduling_key, seconds):
+                condition = BLOCKED_BY_CONTENTION
             if condition == BLOCKED_BY_MATCH and any(self._iter_matching_pools(ready_queue, row, scheduling_key)):
                 self._state.ready_queues.unmatched_pools.add((ready_queue, self._pool))
                 condition = BLOCKED_BY_CAPACITY

@@ -149,9 +149,12 @@ class TaskPlacer:
 
     def can_use_shared_queue(self, row: TaskRow, scheduling_key: SchedulingKey, seconds: float | None) -> bool:
         """Return whether a task with this expected run time may go to the broker queue that all workers share."""
+        return not self._places_all and self.suits_any_worker(row, scheduling_key, seconds)
+
+    def suits_any_worker(self, row: TaskRow, scheduling_key: SchedulingKey, seconds: float | None) -> bool:
+        """Return whether a task with this expected run time has no reason of its own to be placed."""
         if (
-            self._places_all
-            or scheduling_key.need != ONE_SLOT
+            scheduling_key.need != ONE_SLOT
             or scheduling_key.requirements_digest
             or scheduling_key.depends_on_driver_processes
             or row.ref in self._state.crashes.by_task

@@ -40,6 +40,7 @@ from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
+    BLOCKED_BY_CONTENTION,
     BLOCKED_BY_LIMIT,
     BLOCKED_BY_MATCH,
     get_block_condition,
@@ -266,7 +267,7 @@ def _find_capacity_wait(
     if open_slots < key.need.slots:
         return QueueWait(reason=WaitReason.STRICT_RESERVE, slots=slots, open_slots=open_slots)
     reason = ready_queue.placement_reason
-    was_examined = get_block_condition(ready_queue) in (BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH)
+    was_examined = get_block_condition(ready_queue) in (BLOCKED_BY_CAPACITY, BLOCKED_BY_CONTENTION, BLOCKED_BY_MATCH)
     # The two reasons are outdated if they are noted here, because the checks above have ruled them out.
     if not was_examined or reason is None or reason in (WaitReason.STRICT_RESERVE, WaitReason.WORKERS_UNAVAILABLE):
         return _get_slot_wait(tick, pools)

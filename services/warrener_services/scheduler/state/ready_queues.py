@@ -44,6 +44,8 @@ BlockCondition = tuple[str, str]
 BLOCKED_BY_LIMIT = "limit"
 BLOCKED_BY_RATE = "rate"
 BLOCKED_BY_CAPACITY = "capacity"
+BLOCKED_BY_CONTENTION = "contention"
+"""Any worker could run the tasks. They wait for capacity only so that others, which need placement, get their turn."""
 BLOCKED_BY_MATCH = "match"
 BLOCKED_BY_PAUSE = "pause"
 BLOCKED_BY_RESERVE = "reserve"
@@ -362,6 +364,7 @@ class ReadyQueues:
         bands = (
             *self.groups[task_queue].bands.items(),
             *self._blocked.get((BLOCKED_BY_CAPACITY, task_queue), {}).items(),
+            *self._blocked.get((BLOCKED_BY_CONTENTION, task_queue), {}).items(),
         )
         found = islice(chain.from_iterable(band for (pools, _), band in bands if pool in pools), _MAX_DEMAND_QUEUES)
         return (ready_queue for ready_queue in found if (ready_queue, pool) not in self.unmatched_pools)

@@ -97,13 +97,19 @@ def test_claim_is_refused_if_worker_attributes_changed_since_dispatch(cluster: C
     assert not cluster.starts
 
 
-def submit_short_jobs(count: int) -> tuple[SchedulerHarness, FakeWorker, RunId]:
-    """Submit jobs that each need all cores of the only worker, which has recently completed many."""
+def start_busy_worker() -> tuple[SchedulerHarness, FakeWorker]:
+    """Start a scheduler whose only worker has two cores, and has recently completed many jobs."""
     harness, worker = SchedulerHarness(), FakeWorker("a", TaskKind.JOB, slots=2)
     attributes = HostAttributes(cores=2, memory_mib=1024)
     harness.workers[worker.name] = worker
     harness.deliver(worker.heartbeat(attributes=attributes, digest=attributes.digest))
     harness.engine.state.attempts.queue_loads["job"].per_second = 100
+    return harness, worker
+
+
+def submit_short_jobs(count: int) -> tuple[SchedulerHarness, FakeWorker, RunId]:
+    """Submit jobs that each need all cores of the only worker."""
+    harness, worker = start_busy_worker()
     tasks = {f"t{n}": job(resources={"cpus": 2}, expected_duration="5ms") for n in range(count)}
     return harness, worker, harness.submit(tasks)
 
@@ -111,6 +117,17 @@ def submit_short_jobs(count: int) -> tuple[SchedulerHarness, FakeWorker, RunId]:
 def test_short_job_with_resources_takes_a_list_of_others_to_its_worker() -> None:
     harness, _, _ = submit_short_jobs(40)
     assert [(queue, len(names)) for queue, names, _ in harness.routes] == [("worker.a", 16)]
+
+
+def test_short_jobs_go_in_lists_again_once_no_job_waits_for_placement() -> None:
+    harness, worker = start_busy_worker()
+    tasks = {f"t{n}": job(expected_duration="5ms") for n in range(40)}
+    harness.submit({"placed": job(resources={"cpus": 1}, expected_duration="1m"), **tasks})
+    assert [queue for queue, _, _ in harness.routes] == ["worker.a", "worker.a"]
+    harness.routes.clear()
+    harness.deliver(worker.claim(*harness.dispatches))
+    assert max(len(names) for _, names, _ in harness.routes) > 8
+    harness.check_invariants()
 
 
 def test_listed_job_with_resources_is_placed_again_when_its_worker_gives_it_back() -> None:
