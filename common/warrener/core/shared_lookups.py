@@ -1,6 +1,7 @@
 """Lets the jobs of one list share what is equal for all of them, such as the real path of their project.
 
-Nothing is kept beyond the preparation of that list, so a later job never sees an outdated answer.
+Nothing is kept beyond the preparation of that list, so a later job never sees an outdated answer. The checks that a
+command makes before it submits a run share their work in the same way.
 """
 
 from __future__ import annotations

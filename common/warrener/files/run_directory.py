@@ -183,9 +183,11 @@ def _add_file(entry: Entry, path: str, store: DirectoryStore, group: int, *, can
                     _finish_copy(entry, file.fileno(), store, group)
                     return True
             os.unlink(path)
-        if _may_link(entry, os.fstat(content), group):
+        stored = os.fstat(content)
+        if _may_link(entry, stored, group):
             with suppress(OSError), store.digests.keep_digest(content):
-                _set_access(entry, content, group)
+                if (stat.S_IMODE(stored.st_mode), stored.st_gid) != (_get_file_mode(entry), group):
+                    _set_access(entry, content, group)
                 os.link(store.locate(entry.key), path)
                 return False
         with open(path, "xb", opener=_open_private) as file:

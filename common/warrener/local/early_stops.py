@@ -28,7 +28,7 @@ from warrener.workflows.future_inputs import add_planned_files
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import TaskPlan
-from warrener.workflows.sources import KnownRun, list_outputs
+from warrener.workflows.sources import KnownRun, find_known_run, list_outputs
 from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.directory import to_wildcards
 from warrener.workflows.spec.task_kinds import JobSpec, prefers_project_dir
@@ -104,7 +104,7 @@ class _Project:
 
     @cached_property
     def _run(self) -> KnownRun:
-        return KnownRun(self._definition, self._params)
+        return find_known_run(self._definition, self._params)
 
     def may_stop(self, success: RunView | None) -> bool:
         """Return whether a job may be unable to start. `success` is a run whose results may still be cached."""

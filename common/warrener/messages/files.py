@@ -121,7 +121,7 @@ class TaskFiles(NamedTuple):
         return json.dumps(fields, separators=(",", ":"))
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=4096)
 def parse_task_files(text: str | None) -> TaskFiles:
     """Parse the `files` column of a task or a cache entry. A corrupt value refers to a manifest that no store has."""
     try:

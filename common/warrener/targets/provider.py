@@ -141,6 +141,9 @@ class TargetProvider(ABC, AsyncCloseable):
             InvalidSettingsError: If the target cannot work with the worker's settings.
         """
 
+    def expect_jobs(self) -> None:
+        """Prepare the result of `create_target` for the jobs of a worker. A dry run does not call this."""
+
     def get_failover_store(self, target: Target) -> FailoverStore | None:
         """Return the store in which workers with the same name elect the active one, or `None` to allow only one.
 
@@ -277,8 +280,11 @@ class LocalTargetProvider(TargetProvider):
         from warrener.targets.local import LocalTarget  # Only a job worker needs it.
 
         self._target = LocalTarget(self.site.attempts_dir, cgroups)
-        self._target.start_early()
         return self._target
+
+    def expect_jobs(self) -> None:
+        if self._target is not None:
+            self._target.start_early()
 
     async def check(self) -> Sequence[DoctorFinding]:
         facts = await asyncio.to_thread(inspect_host, self.site.root)

@@ -82,9 +82,11 @@ class AttemptRunner:
             add_details(result, assignment)
             if assignment.dispatch.work is not JobWork.FILE_REQUEST:
                 self.outcomes[result.outcome] += 1
-        attempt.flush_log()
+        if attempt.flush_log is not None:
+            attempt.flush_log()
         attempt.finished = True
         assignment.log = discard_log
+        attempt.flush_log = None  # This ends a reference cycle, which would keep the dispatch in memory.
 
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
         current_project.set(attempt.dispatch.project)

@@ -145,7 +145,7 @@ class ActiveAttempt:
     """Whether the attempt has run to its end or has been dropped."""
     log_chunks: Sequence[LogChunk] = ()
     """For a direct call, the log chunks that must be sent before the report."""
-    flush_log: Callable[[], None] = lambda: None
+    flush_log: Callable[[], None] | None = None
     """Adds the text that other threads have passed to `assignment.log`."""
 
     @property

@@ -56,6 +56,14 @@ class _Version(NamedTuple):
         return entry.digest in self.digests or (digest == fast_digest == compute_fast_digest(entry))
 
 
+class SourceUse(NamedTuple):
+    """The sources that a task uses, and the paths of the scripts and modules among them."""
+
+    task: int
+    sources: Sequence[Entry]
+    code: Collection[str]
+
+
 class SourceVersions:
     """The versions of the sources of one run, given the path of its log. The methods block on disk I/O."""
 
@@ -87,7 +95,8 @@ class SourceVersions:
         """
         sources = select_sources(spec, entries, code, is_private=is_private)
         sources += _describe_directories(spec, entries) if is_private else ()
-        if not (versions := self._use(task, store, sources, code)):
+        (versions,) = self._use([SourceUse(task, sources, code)], store)
+        if not versions:
             return [*entries]
         found = {entry.path: entry for entry in entries}
         for entry, version in versions.items():
@@ -103,24 +112,27 @@ class SourceVersions:
             found = kept | found | {entry.path: kept[entry.path]}  # The kept version may import other modules.
         return [found[path] for path in sorted(found)]
 
-    def confirm(self, task: int, store: DirectoryStore, sources: Sequence[Entry], code: Collection[str]) -> bool:
-        """Return whether the run uses these versions of some files. The arguments are like those of `fix`."""
-        versions = self._use(task, store, sources, code)
-        return all(version is None or version.matches(entry) for entry, version in versions.items())
+    def confirm(self, uses: Sequence[SourceUse], store: DirectoryStore) -> list[bool]:
+        """Return for each of some tasks whether the run uses these versions of its files. `store` keeps the code."""
+        return [
+            all(version is None or version.matches(entry) for entry, version in versions.items())
+            for versions in self._use(uses, store)
+        ]
 
-    def _use(
-        self, task: int, store: DirectoryStore, sources: Sequence[Entry], code: Collection[str]
-    ) -> dict[Entry, _Version | None]:
-        """Record that a task uses some sources, and return the version that the run has of each."""
-        if not sources:
-            return {}
+    def _use(self, uses: Sequence[SourceUse], store: DirectoryStore) -> list[dict[Entry, _Version | None]]:
+        """Record that tasks use some sources, and return for each task the versions that the run has of them."""
+        if not any(use.sources for use in uses):
+            return [{} for _ in uses]
         with self._lock:
             self._read_log()
             if self._writers:
-                return {}
-            sources = [entry for entry in sources if entry.kind == "file" or not self._has_had_project_jobs]
-            self._record(task, sources, [e for e in sources if e.path in code and e.path[0] != "/"], store)
-            return {entry: self._versions.get(entry.source) for entry in sources}
+                return [{} for _ in uses]
+            if self._has_had_project_jobs:
+                uses = [use._replace(sources=[one for one in use.sources if one.kind == "file"]) for use in uses]
+            if lines := [line for use in uses for line in self._list_new_lines(use, store)]:
+                append_lines(self._path, lines)
+                self._read_log()  # Another worker may have been first.
+            return [{entry: self._versions.get(entry.source) for entry in use.sources} for use in uses]
 
     def check_outputs(
         self, written: Iterable[Entry], present: Iterable[Entry], journal: WriteLog, directory: Path
@@ -158,9 +170,12 @@ class SourceVersions:
         """Record that such a job has ended, and has changed some real paths."""
         append_lines(self._path, [["forget", [*changed]], ["end", task]])
 
-    def _record(self, task: int, sources: Sequence[Entry], code: Sequence[Entry], store: DirectoryStore) -> None:
+    def _list_new_lines(self, use: SourceUse, store: DirectoryStore) -> list[list[Any]]:
+        """Return what the log lacks about a task's sources, and keep its code."""
+        task = use.task
+        code = [entry for entry in use.sources if entry.path in use.code and entry.path[0] != "/"]
         lines: list[list[Any]] = []
-        for entry in sources:
+        for entry in use.sources:
             version = self._versions.get(entry.source)
             is_replaced = version is not None and version.task == task and not version.matches(entry)
             if is_replaced:
@@ -172,9 +187,7 @@ class SourceVersions:
                 with open_resolved_fd(entry.source) as file:
                     store.add_copy(entry, file)
             lines.append(["use", task, entry.source, [entry.digest, compute_fast_digest(entry)], kept])
-        if lines:
-            append_lines(self._path, lines)
-            self._read_log()  # Another worker may have been first.
+        return lines
 
     def _read_log(self) -> None:
         with suppress(FileNotFoundError), open(self._path, "rb") as file:  # noqa: PTH123

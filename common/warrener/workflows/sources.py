@@ -12,7 +12,7 @@ import re
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from graphlib import TopologicalSorter
 from itertools import chain, islice, product
 from pathlib import Path
@@ -22,6 +22,7 @@ from urllib.parse import unquote
 from pydantic import ValidationError
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.shared_lookups import share
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.files.manifest import Entry, FileView
@@ -74,6 +75,12 @@ _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _MAX_SAMPLED_ITEMS = 20
 _PATH_FIELDS = ("inputs", "shell", "argv", "script", "args")
+
+
+def find_known_run(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> KnownRun:
+    """Return what is known about a run. The checks of one command share the result, which takes long to build."""
+    key = (KnownRun, definition.digest, definition.directory, repr(params))
+    return share(key, partial(KnownRun, definition, params))
 
 
 def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
@@ -147,7 +154,7 @@ def estimate_copied_sources(definition: WorkflowDefinition, params: Mapping[str,
     if not jobs or len(definition.task_templates) > _MAX_ALWAYS_PLANNED_TASKS:
         return 0
     reader = SourceReader(_OWN_FILES, None)
-    run = KnownRun(definition, params)
+    run = find_known_run(definition, params)
     total_bytes = 0
     for job in jobs:
         items = run.list_items(job.n)
@@ -167,7 +174,7 @@ def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json])
         [publish, dict(params), *map(definition.definition.get, ("params", "config", "values"))], default=str
     ):
         return None
-    return next(KnownRun(definition, params).iter_publish_urls(), None)
+    return next(find_known_run(definition, params).iter_publish_urls(), None)
 
 
 def find_missing_inputs(
@@ -200,7 +207,7 @@ def find_missing_inputs(
     if is_large and not definition.has_maps and not any(task.spec.get("inputs") for task in tasks):
         return []  # Planning a large workflow takes seconds.
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
-    run = KnownRun(definition, params)
+    run = find_known_run(definition, params)
     if notes is not None:
         notes += dict.fromkeys(run.notes)
     missing = run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway)

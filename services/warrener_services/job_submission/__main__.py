@@ -38,6 +38,7 @@ async def run(
     """
     async with create_provider(settings) as provider, report_target_outages(provider, broker):
         target = await provider.create_target()
+        provider.expect_jobs()
         failover = None
         if (store := provider.get_failover_store(target)) is not None:
             lease_s = settings.lease.total_seconds()

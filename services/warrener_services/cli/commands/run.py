@@ -13,6 +13,7 @@ import typer
 
 from warrener.core.errors import FailureCause, InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.gc_tuning import pause_collection, skip_collection_at_exit
+from warrener.core.shared_lookups import sharing_lookups
 from warrener.model.task_states import TaskRole
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
@@ -179,6 +180,7 @@ def run(
         directory = find_project_directory(path)
         starting = ctx.obj or start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run)
         ctx.with_resource(starting)
+    ctx.with_resource(sharing_lookups({}))  # Several checks plan the run.
     with pause_collection():
         from warrener.client.requests import build_run_request
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow
@@ -206,8 +208,7 @@ def run(
     else:
         workflow = snakefile.load(is_remote=is_remote)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
-    options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
-    options |= {"choose": choose} if choose else {}
+    options |= {"target": target, "batch_options": batch_options, "pilots": pilots, "choose": choose or ()}
     if dry_run:
         _show_dry_run(workflow, profile, options, as_json=as_json)
         return

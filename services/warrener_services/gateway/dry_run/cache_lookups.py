@@ -113,23 +113,23 @@ class CachePredictor:
             return {}
         self._dry_run.near = await read(lambda tx: _load_holder(tx, traced[min(traced)])) or self._dry_run.near
         files = {n: parse_task_files(result.files) for n, result in traced.items()}
-        queries = [
-            TraceQuery(n=n, trace=result.trace or "", expected=files[n].expected) for n, result in traced.items()
-        ]
+        asking = {result.trace: n for n, result in traced.items()}  # The items of a map often have equal traces.
+        queries = [TraceQuery(n=n, trace=trace or "", expected=files[n].expected) for trace, n in asking.items()]
         try:
             answers = await self._dry_run.files.query_inputs(
                 queries, task.scheduling_key.task_queue, self._dry_run.near
             )
         except NoWorkerError:
             return {}
+        holding = {traced[answer.n].trace for answer in answers if answer.digest}
+        now = self._dry_run.gateway.clock.now()
         hits = {}
-        for answer in (answer for answer in answers if answer.digest):
-            item = items[answer.n]
-            result = traced[answer.n]
-            work = self._build_work(get_traced_key(result), item.spec, [result])
-            if isinstance(resolve(work, answer.to_examined(), [result], self._dry_run.gateway.clock.now()), Reuse):
-                hits[item.position] = hit = predict_hit(item.name, result)
-                hit.layer = self._build_layer(files[answer.n])
+        for n, result in traced.items():
+            work = self._build_work(get_traced_key(result), items[n].spec, [result])
+            inputs = ExaminedInputs(files[n].input_digest)
+            if result.trace in holding and isinstance(resolve(work, inputs, [result], now), Reuse):
+                hits[items[n].position] = hit = predict_hit(items[n].name, result)
+                hit.layer = self._build_layer(files[n])
         return hits
 
     def _may_use_traces(self, spec: Mapping[str, Any]) -> bool:

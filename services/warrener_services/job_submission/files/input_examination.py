@@ -88,7 +88,7 @@ from warrener.workflows.item_sources import (
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
-from warrener.workflows.source_versions import SourceVersions, select_sources
+from warrener.workflows.source_versions import SourceUse, SourceVersions, select_sources
 from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
@@ -437,23 +437,33 @@ class InputExaminer:
                 found.append(None if isinstance(query, TraceQuery) else error)
             if time.monotonic() > until_s:
                 break
+        traces = {position: one for position, one in enumerate(found) if isinstance(one, RepeatedTrace)}
+        uses = [one.trace.select_use(queries[position].n, one.files) for position, one in traces.items()]
+        for position, is_confirmed in zip(traces, self._confirm_versions(batch, uses), strict=True):
+            found[position] = found[position] if is_confirmed else None
         return found
 
     def _prepare(self, batch: _Batch, query: InputQuery) -> SelectedInputs | RepeatedTrace | None:
         if isinstance(query, TraceQuery):
             repeated = repeat_trace(query.trace, batch.reader)
-            if repeated is None:  # The job may have other files now, so the trace must not fix any versions.
-                return None
-            batch.program_names.update(repeated.trace.software.programs)
-            return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
+            if repeated is not None:
+                batch.program_names.update(repeated.trace.software.programs)
+            return repeated
         if isinstance(query, DigestQuery | LinkedQuery):
             return self._select(batch, JobSpec.model_validate(query.job), query)
         return None
 
-    def _confirm_versions(self, batch: _Batch, query: TraceQuery, trace: InputTrace, files: Sequence[Entry]) -> bool:
-        """Return whether the run uses these versions of the files of a trace. This blocks."""
-        sources = [entry for entry in files if entry.path in trace.fixed]
-        return batch.versions is None or batch.versions.confirm(query.n, batch.files.local, sources, trace.code)
+    def _confirm_versions(self, batch: _Batch, uses: Sequence[SourceUse]) -> list[bool]:
+        """Return whether the run uses these versions of the files of some traces. This blocks.
+
+        The traces must hold otherwise. A job may have other files than an outdated trace, which must not fix those.
+        """
+        if batch.versions is None:
+            return [True] * len(uses)
+        try:
+            return batch.versions.confirm(uses, batch.files.local)
+        except OSError:  # The full examination of each job reports this.
+            return [False] * len(uses)
 
     async def _check_trace(self, batch: _Batch, query: TraceQuery, repeated: RepeatedTrace) -> bool:
         """Return whether a trace still holds."""
@@ -468,7 +478,9 @@ class InputExaminer:
         software[_IMAGE_PART] = self._files.default_image
         if hash_host_answers(software, absolute) != trace.host_digest:
             return False
-        return not trace.absolute.declared or await run_in_thread(self._confirm_versions, batch, query, trace, absolute)
+        if not trace.absolute.declared:
+            return True
+        return all(await run_in_thread(self._confirm_versions, batch, [trace.select_use(query.n, absolute)]))
 
     async def _answer(  # noqa: PLR0911 - one for each kind
         self, batch: _Batch, query: InputQuery, prepared: SelectedInputs | RepeatedTrace | None,

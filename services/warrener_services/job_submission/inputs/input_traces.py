@@ -23,6 +23,7 @@ from warrener.files.base import AbsoluteInputs
 from warrener.files.manifest import Entry
 from warrener.messages.files import MAX_TRACE_CHARS
 from warrener.workflows.job_inputs import ProbeKind, SourceReader
+from warrener.workflows.source_versions import SourceUse
 
 
 class Software(NamedTuple):
@@ -75,6 +76,10 @@ class InputTrace(NamedTuple):
     code: Sequence[str]
     source_digest: str
     host_digest: str
+
+    def select_use(self, task: int, files: Iterable[Entry]) -> SourceUse:
+        """Return the `fixed` ones among some of its files, for `SourceVersions`."""
+        return SourceUse(task, [entry for entry in files if entry.path in self.fixed], self.code)
 
     def to_text(self) -> str:
         """Return the stored form, or nothing if that would be too long."""

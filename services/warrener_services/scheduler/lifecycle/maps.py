@@ -95,8 +95,10 @@ _MAX_BUILD_STEPS = 100_000
 """The maximum number of those steps for one map in one tick."""
 _LOOKUP_WINDOW = 200
 """When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
-_PRECHECK_ITEMS = 200
+_PRECHECK_ITEMS = 500
 """The number of items that are looked up together before they are added."""
+_LINKED_ITEMS = 250
+"""The number of those items whose upstream items are read together. A tick seldom has time for more."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 _UpstreamItems = Sequence[tuple[ItemLink, bool, TaskRow]]
@@ -411,7 +413,7 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     startable = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]]()
     edges = 0
     precheck_left = max(0, active_map.precheck_count - row.created)
-    for item in _list_next_items(tick, active_map, min(_PRECHECK_ITEMS, precheck_left or _PRECHECK_ITEMS)):
+    for item in _list_next_items(tick, active_map, min(_LINKED_ITEMS, precheck_left) or _PRECHECK_ITEMS):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
             link.n not in maps or max(of) >= maps[link.n].created for link, of in needs

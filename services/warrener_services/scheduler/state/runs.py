@@ -25,6 +25,7 @@ from warrener_services.control_plane.cache.cache_keys import WorkKey
 from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.map_tasks import MapItemChunkRow
+from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 from warrener_services.control_plane.db.rows.retention import DIGEST_CACHE_TTL
 from warrener_services.control_plane.db.rows.run_graphs import TaskGroupingRow
 from warrener_services.control_plane.db.rows.runs import RunRow, UploadRow
@@ -114,15 +115,17 @@ class Precheck:
 
     Attributes:
         trace_id: The job's trace ID at that time. The answer is of no use to a job that has another one.
-        key: The key of the result that the job is expected to reuse. That may be invalidated meanwhile.
+        result: The result that the job is expected to reuse. That may be invalidated meanwhile.
         is_traced: Whether the question is only whether the trace of that result holds.
         inputs: The answer, once it has come.
+        sharers: The prechecks of other jobs with an equal trace, which get the same answer.
     """
 
     trace_id: str
-    key: str
+    result: ResultCacheEntryRow
     is_traced: bool
     inputs: ExaminedInputs | None = None
+    sharers: list[Precheck] = field(default_factory=list)
 
 
 class LargeRunOperationCursors:
@@ -187,6 +190,8 @@ class UnfinishedRuns:
     """The prechecks that no task has used yet, by task number."""
     work_keys: FIFOCache[tuple[TaskRef, int], WorkKey] = field(default_factory=lambda: FIFOCache(_MAX_WORK_KEYS))
     """The recent keys that depend on no other task, by the task and the hash of its spec."""
+    succeeded_items: dict[TaskRef, TaskRow] = field(default_factory=dict)
+    """Some recent items of the maps that others follow. Only the scheduler changes the row of a finished task."""
     followers: dict[str, set[TaskRef]] = field(default_factory=dict)
     """The tasks that wait for a lease which a task of this scheduler holds, by its work key."""
     overdue_drivers: set[RunId] = field(default_factory=set)

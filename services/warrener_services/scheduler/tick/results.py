@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from warrener.messages.files import MAX_KNOWN_INPUTS
 from warrener.model.ids import RunId, TaskRef
@@ -45,6 +45,20 @@ class TickResults:
         if unknown:
             self._stored |= dict.fromkeys(unknown) | self._tx.events.results.get(unknown)
         return {entry.key: entry for entry in self._list_current(keys)}
+
+    def get(self, key: str) -> ResultCacheEntryRow | None:
+        """Return the entry that has a key, if there is one."""
+        if key not in self._changed and key not in self._stored:
+            self.load([key])
+        return self._changed[key] if key in self._changed else self._stored[key]
+
+    def refresh(self, entries: Sequence[ResultCacheEntryRow]) -> None:
+        """Do what `load` does for entries that an earlier tick has read. Only the replaced ones are read in full."""
+        unknown = [entry for entry in entries if entry.key not in self._changed and entry.key not in self._stored]
+        if len(unknown) > 1:
+            tickets = self._tx.events.get_result_tickets([entry.key for entry in unknown])
+            self._stored.update((entry.key, entry) for entry in unknown if tickets.get(entry.key) == entry.ticket)
+        self.load([entry.key for entry in unknown if entry.key not in self._stored])
 
     def list_by_work(self, work_key: str) -> list[ResultCacheEntryRow]:
         """Return the entries with a work key. Of more than `MAX_KNOWN_INPUTS`, some are left out."""

@@ -10,6 +10,7 @@ from warrener.formats.json_utils import Json
 from warrener.model.ids import RunId, TaskRef
 from warrener.model.task_states import (
     TaskFlag,
+    TaskRole,
     TaskState,
     TaskTransition,
     can_transition,
@@ -22,6 +23,9 @@ from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+
+_MAX_KEPT_ITEMS = 4_000
+_MAX_KEPT_ITEM_CHARS = 4_000
 
 
 class PendingQuery(NamedTuple):
@@ -97,7 +101,10 @@ class TickTasks:
 
     def get_current(self, loaded: TaskRow) -> TaskRow:
         """Return the in-memory object of a task that was just read from the database, so that there is only one."""
-        return self.get_changed(loaded.ref) or self._state.find(loaded.ref) or loaded
+        return self._get_known(loaded.ref) or self._state.find(loaded.ref) or loaded
+
+    def _get_known(self, ref: TaskRef) -> TaskRow | None:
+        return self.get_changed(ref) or self._state.runs.succeeded_items.get(ref)
 
     def get_changed(self, ref: TaskRef) -> TaskRow | None:
         """Return a task if this tick has created or changed it, otherwise None."""
@@ -106,9 +113,9 @@ class TickTasks:
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
         """Return the current rows of those of some tasks that exist. Each is read only once in a tick."""
-        if unknown := [ref for ref in refs if ref not in self._loaded and self.get_changed(ref) is None]:
+        if unknown := [ref for ref in refs if ref not in self._loaded and self._get_known(ref) is None]:
             self._loaded |= self._tx.tasks.load(unknown)
-        rows = (self.get_changed(ref) or self._loaded.get(ref) for ref in refs)
+        rows = (self._get_known(ref) or self._loaded.get(ref) for ref in refs)
         return {row.ref: self.get_current(row) for row in rows if row is not None}
 
     def find(self, run: RunId, n: int | None) -> TaskRow | None:
@@ -123,7 +130,7 @@ class TickTasks:
         """Return the `files` of those of some tasks that have succeeded. Later calls also read those that follow."""
         read_ahead *= run in self._files  # Most ticks start only one task.
         stored = self._files.setdefault(run, {}) if numbers else {}
-        changed = {n: row for n in numbers if (row := self.get_changed(TaskRef(run, n))) is not None}
+        changed = {n: row for n in numbers if (row := self._get_known(TaskRef(run, n))) is not None}
         if unknown := [
             m for n in numbers if n not in changed and n not in stored for m in range(n, n + read_ahead + 1)
         ]:
@@ -206,3 +213,15 @@ class TickTasks:
     def finalize(self, changes: TaskChanges) -> None:
         changes.new = list(self.new.values())
         changes.updated = list(self.changed.values())
+        kept = self._state.runs.succeeded_items
+        for ref in self.changed:
+            kept.pop(ref, None)
+        if len(kept) > _MAX_KEPT_ITEMS:
+            kept.clear()
+        kept.update((row.ref, row) for row in self.finished if _is_worth_keeping(row))
+
+
+def _is_worth_keeping(row: TaskRow) -> bool:
+    """Return whether the items of another map will soon need the row of a finished task, and it is small."""
+    is_followed = row.role is TaskRole.ITEM and row.fanout > 0 and row.state is TaskState.SUCCEEDED
+    return is_followed and len(row.spec.text) + len(row.output or "") <= _MAX_KEPT_ITEM_CHARS

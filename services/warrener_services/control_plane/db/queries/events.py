@@ -304,6 +304,11 @@ class EventQueries(BaseQueries):
         found = self.results.read(query, bound.bind_values(trace_ids)) if trace_ids else []
         return {result.trace_id: result for result in found}
 
+    def get_result_tickets(self, keys: Collection[str]) -> dict[str, str]:
+        """Return the tickets of the entries that have these keys."""
+        query, bound = _build_select_tickets(self._dialect)
+        return dict(self._connection.execute(query, bound.bind_values(keys)).tuples().all())
+
     def list_work_entries(self, work_keys: Collection[str], limit: int) -> list[ResultCacheEntryRow]:
         """Return up to `limit` of the results and leases that have one of some work keys."""
         query, bound = _build_select_work_entries(self._dialect)
@@ -479,6 +484,12 @@ def _build_select_latest(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
 def _build_select_work_entries(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
     query, bound = _build_select_in(results, dialect, ("work_key",), ())
     return query.limit(LIMIT_PARAMETER), bound
+
+
+@lru_cache
+def _build_select_tickets(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
+    query, bound = _build_select_in(results, dialect, ("key",), ())
+    return query.with_only_columns(results.c.key, results.c.ticket), bound
 
 
 @lru_cache

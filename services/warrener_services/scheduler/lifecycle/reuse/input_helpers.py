@@ -9,17 +9,19 @@ from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.errors import FailureCause
 from warrener.messages.file_requests import get_query_kind
-from warrener.messages.files import FILES_FIELD, InputDigests
+from warrener.messages.files import FILES_FIELD, InputDigests, parse_task_files
 from warrener.model.alerts import to_single_line
 from warrener.model.ids import TaskRef
 from warrener.model.run_states import COUNTS_AS_FAILED
 from warrener.model.task_states import DeferredWaitType, TaskState
+from warrener.scheduling.wait_state import ExaminedInputs
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.files.helper_waits import ENDED_REQUEST
 from warrener_services.scheduler.lifecycle.files.recreation import record_missing
 from warrener_services.scheduler.lifecycle.reuse.input_queries import add_input_helper, split_queries
-from warrener_services.scheduler.lifecycle.reuse.prechecks import look_ahead
+from warrener_services.scheduler.lifecycle.reuse.prechecks import look_ahead, preload_prechecks
+from warrener_services.scheduler.state.runs import Precheck
 from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -54,10 +56,9 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
     request = helper.spec
     tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
     prechecks = tick.state.runs.prechecks.get(helper.run, {})
-    answered = answers.keys() & prechecks.keys()
-    tick.results.load([prechecks[n].key for n in answered])  # This saves each job a query of its own.
-    for n in answered:
-        prechecks[n].inputs = answers[n].to_examined()
+    for n in answers.keys() & prechecks.keys():
+        _answer_precheck(prechecks[n], answers[n])
+    preload_prechecks(tick, helper.run, (row.n for row in waiters))
     for row in waiters:
         answer = answers.get(row.n)
         if row.spec.reads_input_size and _is_size_query(request, row):
@@ -68,6 +69,12 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
     if active_map is not None:
         active_map.awaited_helpers.discard(helper.n)
         tick.state.maps.mark_pending(active_map.row.ref)
+
+
+def _answer_precheck(precheck: Precheck, answer: InputDigests) -> None:
+    precheck.inputs = answer.to_examined()
+    for sharer in precheck.sharers:
+        sharer.inputs = ExaminedInputs(parse_task_files(sharer.result.files).input_digest if answer.digest else "")
 
 
 def _is_size_query(request: StoredSpec, row: TaskRow) -> bool:

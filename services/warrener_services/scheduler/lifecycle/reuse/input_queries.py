@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
@@ -26,6 +27,7 @@ from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_BATCH_BYTES = 256 * 1024
+_QUERIES_PER_TRACE = 2
 
 
 def request_input_digests(
@@ -94,18 +96,28 @@ def build_full_query(
 
 
 def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> list[PendingQuery]:
-    """Return a query for each job whose trace ID is that of an unexpired result, and make room for the answers."""
+    """Return the queries for the jobs whose trace ID is that of an unexpired result, and make room for the answers.
+
+    The jobs must be alike, as the items of one map are. Of those with an equal trace only two ask, which is enough for
+    `SourceVersions` to know that its files are shared.
+    """
     results = tick.tx.events.get_traced_results([trace_id for _, trace_id in tasks])
     queries = []
+    asking = defaultdict[str | None, list[Precheck]](list)
     for task, trace_id in tasks:
         result = results.get(trace_id)
         if result is None:
             continue
-        if "ttl" not in task.options or not build_traced_work(tick, task, result).has_expired(result, tick.now):
-            prechecks = tick.state.runs.prechecks.setdefault(task.row.run, {})
-            prechecks[task.row.n] = Precheck(trace_id, result.key, is_traced=True)
-            fields: dict[str, Json] = {"kind": "trace", "trace": result.trace}
-            queries.append(_build_query(task.row, task.spec["template"], result, fields))
+        if "ttl" in task.options and build_traced_work(tick, task, result).has_expired(result, tick.now):
+            continue
+        precheck = Precheck(trace_id, result, is_traced=True)
+        tick.state.runs.prechecks.setdefault(task.row.run, {})[task.row.n] = precheck
+        if len(asking[result.trace]) == _QUERIES_PER_TRACE:
+            asking[result.trace][-1].sharers.append(precheck)
+            continue
+        asking[result.trace].append(precheck)
+        fields: dict[str, Json] = {"kind": "trace", "trace": result.trace}
+        queries.append(_build_query(task.row, task.spec["template"], result, fields))
     return queries
 
 

@@ -111,7 +111,7 @@ def _precheck(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQ
     body = render_body(tick, task)
     result = find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
     if result is not None:
-        tick.state.runs.prechecks.setdefault(row.run, {})[row.n] = Precheck(trace_id, result.key, is_traced=False)
+        tick.state.runs.prechecks.setdefault(row.run, {})[row.n] = Precheck(trace_id, result, is_traced=False)
     return build_full_query(row, body, layers, result)
 
 
@@ -139,11 +139,11 @@ def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
         tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
 
 
-def preload_prechecks(tick: Tick, run: RunId, numbers: range) -> None:
+def preload_prechecks(tick: Tick, run: RunId, numbers: Iterable[int]) -> None:
     """Read together the results that `reuse_precheck` will need for the tasks with these numbers."""
     prechecks = tick.state.runs.prechecks.get(run, {})
     found = (prechecks[n] for n in numbers if n in prechecks)
-    tick.results.load([precheck.key for precheck in found if precheck.inputs and precheck.inputs.digest])
+    tick.results.refresh([precheck.result for precheck in found if precheck.inputs and precheck.inputs.digest])
 
 
 def reuse_precheck(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:

@@ -64,7 +64,7 @@ def use_traced_result(tick: Tick, task: CachedTask, precheck: Precheck) -> bool:
     """Give a job the result whose trace a worker has confirmed, if `resolve` agrees. Return whether it does."""
     if precheck.inputs is None or not precheck.inputs.digest:
         return False
-    result = tick.results.load([precheck.key]).get(precheck.key)
+    result = tick.results.get(precheck.result.key)
     if result is None:
         return False
     if not isinstance(resolve(build_traced_work(tick, task, result), precheck.inputs, [result], tick.now), Reuse):
