@@ -18,10 +18,11 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from warrener.fs.cancellation import raise_if_cancelled
-from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.safe_io import open_directory, open_regular_fd, open_resolved_fd, read_regular_file, write_atomically
 
 MIN_REMEMBERED_BYTES = 64 * 1024
-"""Smaller files are simply read again."""
+"""Smaller files get no record on disk."""
+_MAX_SMALL_SOURCES = 50_000
 _TICK_S = 0.02
 _COARSE_TICK_S = 2.0
 """The resolution of timestamps on most file systems, and on those that store whole seconds."""
@@ -31,6 +32,8 @@ _CHUNK_BYTES = 1024 * 1024
 
 _locks: WeakValueDictionary[object, threading.RLock] = WeakValueDictionary()
 _locks_guard = threading.Lock()
+_small_sources: dict[str, tuple[int, str, str]] = {}
+"""The device, the stamp and the digest of each small file that `examine_source` has read, by its real path."""
 
 
 @contextmanager
@@ -93,6 +96,28 @@ class DigestCache:
             if get_stamp(os.fstat(descriptor)) == get_stamp(stats):
                 self.remember(stats, digest)
         return digest
+
+    def examine_source(self, real_path: str) -> tuple[os.stat_result, str]:
+        """Return the status and the digest of a user's file, with the errors of `open_resolved_fd`.
+
+        This process keeps the digests of small files in memory, because reading many takes longer than all else in
+        an unchanged run. The file is opened nevertheless, which makes NFS ask the server for its status.
+        """
+        if (known := _small_sources.get(real_path)) is not None:
+            with open_regular_fd(real_path) as file:
+                stats = os.fstat(file)
+            if known[:2] == (stats.st_dev, get_stamp(stats)):
+                return stats, known[2]
+        with open_resolved_fd(real_path) as file:
+            before = os.fstat(file)
+            may_be_kept = before.st_size < MIN_REMEMBERED_BYTES and is_settled(before)
+            digest = self.get_digest(file)
+            stats = os.fstat(file)
+        if may_be_kept and get_stamp(stats) == get_stamp(before):
+            if len(_small_sources) >= _MAX_SMALL_SOURCES:
+                _small_sources.clear()
+            _small_sources[real_path] = stats.st_dev, get_stamp(stats), digest
+        return stats, digest
 
     def keep_digest(self, descriptor: int, digest: str = "") -> AbstractContextManager[None]:
         """Keep an open file's digest while the caller links, unlinks or renames it, which moves its change time."""

@@ -68,7 +68,7 @@ from warrener.files.patterns import (
 )
 from warrener.files.workspace import iter_project_files
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX
-from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
+from warrener.fs.safe_io import open_regular_fd, open_regular_file
 from warrener.sdk.encoding import DEFAULT_PATH, SECRET_MASK, drop_hidden_arguments, get_named_files
 from warrener.sdk.watching.path_marks import PASS, READ, UNKNOWN, list_sql_paths
 from warrener.workflows.command_words import (
@@ -299,9 +299,7 @@ class SourceReader:
         if is_fast and entry.size_bytes >= MIN_FAST_BYTES:
             return entry._replace(digest=compute_fast_digest(entry))
         if (known := self._known.get(entry.source)) is None:
-            with open_resolved_fd(entry.source) as file:
-                digest = self._digests.get_digest(file)
-                stats = os.fstat(file)
+            stats, digest = self._digests.examine_source(entry.source)
             known = self._known[entry.source] = stats.st_mtime_ns, stats.st_size, digest
         return Entry._make(entry[:3] + known + entry[6:])
 

@@ -48,8 +48,14 @@ if TYPE_CHECKING:
 _STREAMS = {"stdin": "rb", "stdout": "wb", "stderr": "wb"}
 _COMMANDS = ("run", "validate", "runs", "status", "logs", "why", "cancel")
 _MODULES = (
+    "charset_normalizer",
+    "warrener.client.endpoints.return_values",
     "warrener.client.project_environment",
+    "warrener.client.secret_params",
+    "warrener.local.results",
     "warrener.local.runner",
+    "warrener.packaging.python_definitions",
+    "warrener.workflows.script_config",
     "warrener_services.cli.__main__",
     "warrener_services.cli.formatting.dry_runs",
     "warrener_services.cli.formatting.live_view",

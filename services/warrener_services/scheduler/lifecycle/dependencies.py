@@ -182,7 +182,8 @@ def _iter_successors(
     """Yield the successors of these tasks, including the uncommitted ones that this tick has created."""
     for ref in finished.keys() & tick.maps.following_items.keys():
         yield from ((ref.n, condition, row) for condition, row in tick.maps.following_items[ref])
-    yield from tick.tx.tasks.list_successors(finished.keys())
+    stored = [ref for ref, row in finished.items() if row.role is not TaskRole.ITEM or ref not in tick.tasks.new]
+    yield from tick.tx.tasks.list_successors(stored)
     if any(ref.run in tick.runs.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
         yield from _iter_new_successors(tick, finished)
 

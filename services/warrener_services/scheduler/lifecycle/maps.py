@@ -74,9 +74,15 @@ from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
 from warrener_services.scheduler.lifecycle.files.linked_items import load_linked_items
-from warrener_services.scheduler.lifecycle.reuse.prechecks import precheck_items, preload_prechecks, reuse_precheck
+from warrener_services.scheduler.lifecycle.reuse.prechecks import (
+    count_before_reuse,
+    precheck_items,
+    reuse_items,
+    set_item_spec,
+)
 from warrener_services.scheduler.lifecycle.waits import succeed_task
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
+from warrener_services.scheduler.state.runs import FutureItem
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -319,10 +325,16 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if not active_map.row.size:
         _advance_list(tick, active_map, template, run)
         return
-    if active_map.awaited_helpers:
+    if not active_map.awaited_helpers:
+        _advance_items(tick, active_map, template, run)
+
+
+def _advance_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
+    """Add more items from the list of a map, or finish the map."""
+    if not is_exhausted(active_map.row, active_map.policy) and (reused := reuse_items(tick, active_map, template)):
+        _add_to_run_counts(tick, run, active_map.row, reused)
+        _go_on(tick, active_map, template)
         return
-    next_n = active_map.row.first + active_map.row.created
-    preload_prechecks(tick, run.id, range(next_n, next_n + _PRECHECK_ITEMS))
     if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
         return
     is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
@@ -370,7 +382,11 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     capacity = tick.throttles.get_item_capacity(template.task, row.created - row.ended)
     if template.is_cached and row.created - row.ended <= _LOOKUP_WINDOW:
         capacity = max(capacity, _LOOKUP_WINDOW)
-    number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
+    number = int(min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity))
+    before_reuse = count_before_reuse(tick, active_map, number)
+    if before_reuse < number:
+        number = before_reuse
+        tick.state.maps.mark_pending(row.ref)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
         if active_map.precheck_count <= row.created:
@@ -394,6 +410,13 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
             tick.state.maps.mark_all_pending(run.id, other_than=row.ref)
 
 
+def _go_on(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
+    """Look again at a map that has added items, and at those that follow it."""
+    tick.state.maps.mark_pending(active_map.row.ref)
+    if template.followers:
+        tick.state.maps.mark_all_pending(active_map.row.run)
+
+
 def _add_to_run_counts(tick: Tick, run: RunRow, row: MapTaskRow, started: int) -> None:
     run.tasks += started
     run.unfinished += started
@@ -413,7 +436,8 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     startable = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]]()
     edges = 0
     precheck_left = max(0, active_map.precheck_count - row.created)
-    for item in _list_next_items(tick, active_map, min(_LINKED_ITEMS, precheck_left) or _PRECHECK_ITEMS):
+    limit = count_before_reuse(tick, active_map, min(_LINKED_ITEMS, precheck_left)) or _PRECHECK_ITEMS
+    for item in _list_next_items(tick, active_map, limit):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
             link.n not in maps or max(of) >= maps[link.n].created for link, of in needs
@@ -439,9 +463,7 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
-        tick.state.maps.mark_pending(row.ref)
-        if template.followers:
-            tick.state.maps.mark_all_pending(run.id)
+        _go_on(tick, active_map, template)
     if started < len(startable) and not active_map.awaited_helpers:
         tick.maps.postponed.add(row.ref)
     return not startable and not any(upstream.is_open for upstream in maps.values())
@@ -456,12 +478,23 @@ def _precheck(
         return
     active_map.precheck_count = active_map.row.created + len(items)
     startable = (
-        (_build_item_row(active_map, template, item, offset), _build_linked_spec(template, item, upstream_items))
+        _build_future_item(active_map, template, item, upstream_items, offset)
         for offset, (item, upstream_items) in enumerate(items)
         if all(_is_satisfied(*edge) for edge in upstream_items)
     )
     with tick.cpu.step(template.task):
         precheck_items(tick, active_map, startable)
+
+
+def _build_future_item(
+    active_map: ActiveMap, template: MapItemTemplate, item: MapItem, upstream_items: _UpstreamItems, offset: int
+) -> FutureItem:
+    row = _build_item_row(active_map, template, item, offset)
+    edges = [
+        (row.run, upstream.n, row.n, link.get_condition(is_first=is_first))
+        for link, is_first, upstream in upstream_items
+    ]
+    return FutureItem(row, _build_linked_spec(template, item, upstream_items), edges)
 
 
 def _is_satisfied(link: ItemLink, is_first: bool, upstream: TaskRow) -> bool:  # noqa: FBT001
@@ -486,13 +519,11 @@ def _start_linked_item(
     row = active_map.last_item = _build_item_row(active_map, template, item)
     if _is_in_pipeline_tail(tick, active_map, template, upstream_items):
         row.minus_path_s = template.task.minus_path_s
-    spec = _build_linked_spec(template, item, upstream_items)
-    _set_unresolved_spec(tick, row, spec)
+    set_item_spec(tick, row, template, _build_linked_spec(template, item, upstream_items))
     active_map.row.created += 1
     tick.tasks.insert(row)
-    is_reused = reuse_precheck(tick, row, spec)
-    row.unmet_needs = 0 if is_reused else len(upstream_items)
-    if not upstream_items and not is_reused:
+    row.unmet_needs = len(upstream_items)
+    if not upstream_items:
         tick.maps.unstarted_items.append(row)
     for link, is_first, upstream in upstream_items:
         condition = link.get_condition(is_first=is_first)
@@ -610,15 +641,13 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             )
             return
         if "item_data" in unresolved_spec or "reads_input_size" in unresolved_spec:
-            spec = build_item_spec(unresolved_spec, item)
-            _set_unresolved_spec(tick, row, spec)
-            if not reuse_precheck(tick, row, spec):
-                tick.maps.unstarted_items.append(row)
+            set_item_spec(tick, row, template, build_item_spec(unresolved_spec, item))
+            tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(row, resolve_spec(unresolved_spec, template.upstream_results, named))
         tick.maps.spec_bytes += len(row.spec.text)
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
-            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
+            set_item_spec(tick, row, template, build_item_spec(unresolved_spec, item))
     except (TaskFailedError, TemplateError) as error:
         row.spec = EMPTY_SPEC
         row.templated = False
@@ -628,13 +657,6 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         tick.make_ready(row, TaskTransition.NEEDS_MET)
     else:
         tick.maps.unstarted_items.append(row)
-
-
-def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
-    """Give a new map item a spec with unrendered templates."""
-    row.spec = StoredSpec.from_fields(spec)
-    row.templated = True
-    tick.maps.spec_bytes += len(row.spec.text)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
+from warrener.formats.json_utils import Json, dump_json
 from warrener.model.ids import RunId, TaskRef
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
@@ -16,9 +18,10 @@ from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.map_tasks import MapTaskRow
 from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.rules.item_pipelines import PipelineStep
+from warrener_services.control_plane.rules.stored_spec import StoredSpec
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class MapItemTemplate:
     """A map's own task row, and the data that all of its items share."""
 
@@ -32,6 +35,17 @@ class MapItemTemplate:
     """Whether a template or an expression of the map may use the results of tasks."""
     pipeline_step: PipelineStep | None = None
     """The map's place in a pipeline, which orders its items."""
+
+    @cached_property
+    def _field_texts(self) -> dict[int, str]:
+        """The JSON of each field of the map's spec, by the identity of its value."""
+        return {id(value): dump_json(value) for name, value in self.unresolved_spec.items() if name != "for_each"}
+
+    def store_spec(self, spec: Mapping[str, Json]) -> StoredSpec:
+        """Return the stored form of an item's spec, without encoding again what it shares with that of the map."""
+        known = self._field_texts
+        fields = [f'"{name}":{known.get(id(value)) or dump_json(value)}' for name, value in spec.items()]
+        return StoredSpec(f"{{{','.join(fields)}}}")
 
     @property
     def is_cached(self) -> bool:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache
 
+from warrener.formats.json_utils import Json
 from warrener.messages.submissions import SubmissionResult
 from warrener.model.ids import RunId, TaskRef
 from warrener.model.site_location import SiteLocation
@@ -109,6 +110,14 @@ class TemporaryFileGraph:
     item_readers: dict[tuple[int, str], dict[int, list[int]]]
 
 
+class FutureItem(NamedTuple):
+    """An item of a map that is not a task of its run yet. All of its dependencies have succeeded."""
+
+    row: TaskRow
+    spec: Mapping[str, Json]
+    edges: Sequence[DependencyEdge]
+
+
 @dataclass(slots=True)
 class Precheck:
     """A question about a job's inputs that is kept only in memory. If it is lost, the job asks again.
@@ -119,6 +128,7 @@ class Precheck:
         is_traced: Whether the question is only whether the trace of that result holds.
         inputs: The answer, once it has come.
         sharers: The prechecks of other jobs with an equal trace, which get the same answer.
+        item: The job, if it is an item that `reuse_items` may add.
     """
 
     trace_id: str
@@ -126,6 +136,12 @@ class Precheck:
     is_traced: bool
     inputs: ExaminedInputs | None = None
     sharers: list[Precheck] = field(default_factory=list)
+    item: FutureItem | None = None
+
+    @property
+    def holds(self) -> bool:
+        """Whether the answer has come, and has a digest."""
+        return self.inputs is not None and bool(self.inputs.digest)
 
 
 class LargeRunOperationCursors:

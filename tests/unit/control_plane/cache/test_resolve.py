@@ -7,6 +7,7 @@ import shutil
 from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
@@ -95,6 +96,55 @@ def test_unchanged_items_are_not_rendered_and_are_written_once(harness: CacheHar
         assert count_dispatches(harness, build_maps(size)) == (0, 2)
     assert render.call_count == 0
     assert [*item_writes.values()] == [1] * 2 * size
+
+
+def list_queries(harness: CacheHarness, tasks: dict[str, Any]) -> list[dict[str, Any]]:
+    before = len(harness.dispatches)
+    harness.run(tasks)
+    requests = (dispatch.body.get(FILES_FIELD, {}) for dispatch in harness.dispatches[before:])
+    return [query for request in requests for query in request.get("queries", ())]
+
+
+def test_items_with_equal_traces_share_their_questions(harness: CacheHarness) -> None:
+    harness.run(build_maps(30))
+    assert len(list_queries(harness, build_maps(30))) == 4
+    harness.write("f0", "2")
+    assert len(harness.run(build_maps(30))) == 60
+
+
+def test_result_that_is_deleted_after_its_question_is_not_reused(harness: CacheHarness) -> None:
+    harness.run(build_maps(5))
+    harness.last_run = harness.start(build_maps(5))
+    (key,) = (one.key for one in harness.transact(lambda tx: tx.events.results.find(99)) if one.task == "first[3]")
+    harness.transact(lambda tx: tx.events.results.delete([key]))
+    harness.finish()
+    views = harness.list_views(harness.last_run)
+    assert [name for name, view in views.items() if view.attempt and name.startswith("first")] == ["first[3]"]
+
+
+@pytest.mark.parametrize("seed", range(case_count(3)))
+def test_items_reused_together_get_the_rows_that_they_would_get_one_by_one(tmp_path: Path, seed: int) -> None:
+    tasks = {
+        "first": step("one/{{ item }}", "in{{ item }}", for_each=[*range(12)]),
+        "second": step("two/{{ item }}", "one/{{ item }}", "shared"),
+        "all": step("total", "two/*"),
+    }
+
+    def run_history(directory: Path) -> list[Any]:
+        directory.mkdir()
+        harness, rng, found = CacheHarness(directory), Random(seed), []
+        names = ["shared", *(f"in{n}" for n in range(12))]
+        for changed in (names, [], *(rng.sample(names, rng.randint(1, 5)) for _ in range(3))):
+            for name in changed:
+                harness.write(name, f"{name} {rng.randrange(2)}")
+            reasons = harness.run(tasks)
+            views = harness.list_views(harness.last_run)
+            found.append((reasons, {name: (view.state, bool(view.cache_hit)) for name, view in views.items()}))
+        return found
+
+    together = run_history(tmp_path / "a")
+    with patch("warrener_services.scheduler.lifecycle.maps.precheck_items"):
+        assert run_history(tmp_path / "b") == together
 
 
 def test_job_whose_inputs_are_unchanged_after_all_is_not_started(harness: CacheHarness) -> None:

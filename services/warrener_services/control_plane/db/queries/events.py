@@ -307,7 +307,7 @@ class EventQueries(BaseQueries):
     def get_result_tickets(self, keys: Collection[str]) -> dict[str, str]:
         """Return the tickets of the entries that have these keys."""
         query, bound = _build_select_tickets(self._dialect)
-        return dict(self._connection.execute(query, bound.bind_values(keys)).tuples().all())
+        return dict(self._connection.execute(query, bound.bind_values(keys)).all())
 
     def list_work_entries(self, work_keys: Collection[str], limit: int) -> list[ResultCacheEntryRow]:
         """Return up to `limit` of the results and leases that have one of some work keys."""

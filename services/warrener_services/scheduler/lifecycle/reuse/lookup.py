@@ -43,7 +43,7 @@ from warrener_services.scheduler.lifecycle.reuse.input_queries import (
     wait_for_answer,
 )
 from warrener_services.scheduler.lifecycle.reuse.leases import follow_lease, repeat_attempt
-from warrener_services.scheduler.lifecycle.reuse.results import add_trace, use_result, use_traced_result
+from warrener_services.scheduler.lifecycle.reuse.results import add_trace, find_traced_result, use_result
 from warrener_services.scheduler.tick.tick import Tick
 
 T = TypeVar("T")
@@ -118,7 +118,9 @@ def _check_without_rendering(tick: Tick, task: CachedTask) -> bool:
     trace_id = compute_task_trace_id(tick, task, hash_layers(layers))
     if precheck is not None and precheck.inputs is not None and precheck.trace_id == trace_id:
         if precheck.is_traced:
-            return not use_traced_result(tick, task, precheck)
+            if (result := find_traced_result(tick, task, precheck)) is not None:
+                use_result(tick, task, result)
+            return result is None
         if precheck.inputs.digest:
             tick.update_wait_state(row, inputs=precheck.inputs)
         return True

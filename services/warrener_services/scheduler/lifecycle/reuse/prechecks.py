@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from itertools import takewhile
 
 from warrener.core.errors import TaskFailedError
+from warrener.formats.json_utils import Json
 from warrener.messages.files import MAX_QUERIES, Layer, hash_layers
 from warrener.model.ids import RunId, TaskRef
 from warrener.model.task_kinds import TaskKind
@@ -38,11 +40,13 @@ from warrener_services.scheduler.lifecycle.reuse.input_queries import (
     measure_query,
     split_queries,
 )
-from warrener_services.scheduler.lifecycle.reuse.results import use_traced_result
-from warrener_services.scheduler.state.maps import ActiveMap
-from warrener_services.scheduler.state.runs import Precheck
+from warrener_services.scheduler.lifecycle.reuse.results import find_traced_result, use_result
+from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
+from warrener_services.scheduler.state.runs import FutureItem, Precheck
 from warrener_services.scheduler.tick.tasks import PendingQuery
 from warrener_services.scheduler.tick.tick import Tick
+
+_REUSED_TOGETHER = 100
 
 
 def look_ahead(tick: Tick, batch: Sequence[PendingQuery]) -> Iterator[PendingQuery]:
@@ -115,20 +119,17 @@ def _precheck(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQ
     return build_full_query(row, body, layers, result)
 
 
-def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[TaskRow, Mapping[str, Any]]]) -> None:
-    """Ask whether the traces of some items hold, before those items are added to their run.
-
-    Args:
-        tick: The current tick.
-        active_map: Their map. It must wait while it has `awaited_helpers`.
-        items: A row and an unresolved spec for each of them. All their dependencies have succeeded.
-    """
+def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[FutureItem]) -> None:
+    """Ask whether the traces of some items hold. Their map must wait while it has `awaited_helpers`."""
     tasks: list[tuple[CachedTask, str]] = []
-    for row, spec in items:
+    by_number: dict[int, FutureItem] = {}
+    for item in items:
+        row, spec, _ = by_number[item.row.n] = item
         with suppress(TaskFailedError):  # The item reports the error when it starts.
             task = load_cached_task(tick, row, spec)
-            if not may_have_trace(task.spec) or is_task_forced(tick, row, spec) or "awaits" in spec["data"]:
-                return  # All items of a map are alike in this.
+            is_first = not tasks  # All items of a map are alike in what follows.
+            if is_first and (not may_have_trace(spec) or is_task_forced(tick, row, spec) or "awaits" in spec["data"]):
+                return
             layers, merges = list_layers(tick, row)
             if not merges and "gather" not in spec and evaluate_when(spec, task.results):
                 tasks.append((task, compute_task_trace_id(tick, task, hash_layers(layers))))
@@ -137,19 +138,56 @@ def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
         helper = add_input_helper(tick, map_task, batch)
         active_map.awaited_helpers.add(helper.n)
         tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
+    prechecks = tick.state.runs.prechecks.get(active_map.row.run, {})
+    for n in by_number.keys() & prechecks.keys():
+        prechecks[n].item = by_number[n]
 
 
 def preload_prechecks(tick: Tick, run: RunId, numbers: Iterable[int]) -> None:
-    """Read together the results that `reuse_precheck` will need for the tasks with these numbers."""
+    """Read together the results that the tasks with these numbers are about to reuse."""
     prechecks = tick.state.runs.prechecks.get(run, {})
     found = (prechecks[n] for n in numbers if n in prechecks)
-    tick.results.refresh([precheck.result for precheck in found if precheck.inputs and precheck.inputs.digest])
+    tick.results.refresh([precheck.result for precheck in found if precheck.holds])
 
 
-def reuse_precheck(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:
-    """Let a new item succeed if the trace that `precheck_items` has found for it holds, and return whether it does."""
-    prechecks = tick.state.runs.prechecks.get(row.run, {})
-    if row.n not in prechecks or not use_traced_result(tick, CachedTask(row, spec, {}, {}), prechecks[row.n]):
-        return False
-    del prechecks[row.n]
-    return True
+def reuse_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> int:
+    """Add the next few items of a map as succeeded tasks, as long as their traces hold. Return how many there were."""
+    counts = active_map.row
+    prechecks = tick.state.runs.prechecks.get(counts.run, {})
+    first = counts.first + counts.created
+    numbers = [*takewhile(partial(_may_be_reused, prechecks), range(first, first + _REUSED_TOGETHER))]
+    preload_prechecks(tick, counts.run, numbers)
+    for n in numbers:
+        precheck = prechecks[n]
+        assert precheck.item is not None
+        row, spec, edges = precheck.item
+        precheck.item = None
+        task = CachedTask(row, spec, {}, {})
+        if tick.is_full or (result := find_traced_result(tick, task, precheck)) is None:
+            break
+        del prechecks[n]
+        set_item_spec(tick, row, template, spec)
+        counts.created += 1
+        tick.tasks.insert(row)
+        tick.changes.tasks.new_needs += edges
+        use_result(tick, task, result)
+    return counts.first + counts.created - first
+
+
+def set_item_spec(tick: Tick, row: TaskRow, template: MapItemTemplate, spec: Mapping[str, Json]) -> None:
+    """Give a new map item a spec with unrendered templates."""
+    row.spec = template.store_spec(spec)
+    row.templated = True
+    tick.maps.spec_bytes += len(row.spec.text)
+
+
+def count_before_reuse(tick: Tick, active_map: ActiveMap, limit: int) -> int:
+    """Return how many of a map's next items, up to a limit, come before one that is left to `reuse_items`."""
+    prechecks = tick.state.runs.prechecks.get(active_map.row.run, {})
+    first = active_map.row.first + active_map.row.created
+    return next((count for count in range(1, limit) if _may_be_reused(prechecks, first + count)), limit)
+
+
+def _may_be_reused(prechecks: Mapping[int, Precheck], n: int) -> bool:
+    precheck = prechecks.get(n)
+    return precheck is not None and precheck.item is not None and precheck.holds

@@ -60,17 +60,13 @@ def use_result(tick: Tick, task: CachedTask, result: ResultCacheEntryRow) -> Non
     tick.results.record_use(use)
 
 
-def use_traced_result(tick: Tick, task: CachedTask, precheck: Precheck) -> bool:
-    """Give a job the result whose trace a worker has confirmed, if `resolve` agrees. Return whether it does."""
-    if precheck.inputs is None or not precheck.inputs.digest:
-        return False
-    result = tick.results.get(precheck.result.key)
+def find_traced_result(tick: Tick, task: CachedTask, precheck: Precheck) -> ResultCacheEntryRow | None:
+    """Return the result whose trace a worker has confirmed, if `resolve` agrees that a job reuses it."""
+    result = tick.results.get(precheck.result.key) if precheck.holds else None
     if result is None:
-        return False
-    if not isinstance(resolve(build_traced_work(tick, task, result), precheck.inputs, [result], tick.now), Reuse):
-        return False
-    use_result(tick, task, result)
-    return True
+        return None
+    resolution = resolve(build_traced_work(tick, task, result), precheck.inputs, [result], tick.now)
+    return result if isinstance(resolution, Reuse) else None
 
 
 def store_result(tick: Tick, row: TaskRow) -> None:
