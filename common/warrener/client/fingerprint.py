@@ -17,6 +17,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
+from warrener.core.shared_lookups import share
 from warrener.core.system.process_settings import read_process_context
 
 _IGNORED_VARIABLES = re.compile(
@@ -40,7 +41,7 @@ def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> s
     variables = list_relevant_variables(environment)
     files = [value for name, value in variables if name.startswith(_FILE_VARIABLES)]
     files += [f"{environment.get('HOME')}/{name}" for name in _CREDENTIAL_FILES]
-    versions = [*map(_get_file_version, files), *list_installation_times()]
+    versions = [*map(_get_file_version, files), *share("installation", list_installation_times)]
     settings = [item for item in variables if item[0].startswith((*_FILE_VARIABLES, "SSH_AUTH_SOCK"))]
     parts = (sys.executable, arguments, settings, versions), (variables, read_process_context())
     return ":".join(hashlib.sha256(ascii(part).encode()).hexdigest()[:32] for part in parts)

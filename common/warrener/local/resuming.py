@@ -494,7 +494,7 @@ class RunStarter:
                 # Another run in the directory may still change the files.
                 self._report_failures(view, stops=self._stops_early and not others)
             if self._follower.is_observed:
-                self._announce_copies(definition, force=force)
+                self._announce_copies(definition, previous, force=force)
         run = self._run = self._client.submit(definition, workflow.params, **options)
         if run.new:
             self._has_started_run = True
@@ -544,7 +544,7 @@ class RunStarter:
         if others := failing[MAX_NAMED_FAILURES:]:
             self._follower.notify(f"warning: {len(others):,} more will fail; --dry-run lists them")
 
-    def _announce_copies(self, definition: dict[str, Json], *, force: bool) -> None:
+    def _announce_copies(self, definition: dict[str, Json], previous: RunView | None, *, force: bool) -> None:
         """Say before a run starts how much it copies, if the jobs that are certain to run have large sources.
 
         The run itself counts only jobs that miss the cache, and only as fast as their inputs are hashed. Whether the
@@ -552,7 +552,8 @@ class RunStarter:
         """
         workflow = self._workflow
         project = self._options.get("project")
-        is_first = not self._client.list_runs(workflow=workflow.definition.name, limit=1, project=project).runs
+        name = workflow.definition.name
+        is_first = previous is None and not self._client.list_runs(workflow=name, limit=1, project=project).runs
         estimate_bytes = estimate_copied_sources(workflow.definition, workflow.params, with_cached=force or is_first)
         if 2 * estimate_bytes >= MIN_ANNOUNCED_BYTES:
             with suppress(ConflictError):  # The run is too large for a dry run.

@@ -172,10 +172,20 @@ class RunSummary:
 
 
 def summarize_run(
-    client: Client, run: str, download: Callable[[RunDetailView], PublishedFiles] | None = None
+    client: Client,
+    run: str,
+    download: Callable[[RunDetailView], PublishedFiles] | None = None,
+    last_status: RunDetailView | None = None,
 ) -> RunSummary:
-    """Read the summary of a finished run, given its ID. `download` publishes results that only a client can."""
-    detail = client.get_status(run)
+    """Read the summary of a finished run.
+
+    Args:
+        client: The client for its server.
+        run: Its ID.
+        download: Publishes results that only a client can.
+        last_status: What a follower has read after its end. It is used if it has all tasks.
+    """
+    detail = client.get_status(run) if last_status is None or last_status.omitted else last_status
     noted: list[TaskView] = []
     counts = _count_tasks(client, detail, noted)
     failure = _read_failure(client, detail)

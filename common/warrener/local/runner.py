@@ -136,7 +136,8 @@ def run_to_end(
         signals = nullcontext() if is_remote else _interrupt_on_signals()
         with _create_starter(connection, follower, workflow, options) as starter, signals:
             start = partial(starter.start, jobs=jobs, force=force, detach=is_remote)
-            connection.client.list_runs(limit=1)  # A server that is down from the start is an error, not an outage.
+            if not connection.is_embedded:  # A server that is down from the start is an error, not an outage.
+                connection.client.list_runs(limit=1)
             run: StartedRun | None = None
             try:
                 while True:
@@ -146,10 +147,11 @@ def run_to_end(
                     follower.retry(partial(connection.supply_env, run.id))
                     _notify_of_page(follower, run, None if connection.location else link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
-                    if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
+                    detail = follower.follow(run.id, output_since=None if run.is_new else started_at)
+                    if not is_interrupted(detail):
                         break
                 download = partial(download_results, connection.client, workflow.directory, follower.notify)
-                summary = follower.retry(partial(summarize_run, connection.client, run.id, download))
+                summary = follower.retry(partial(summarize_run, connection.client, run.id, download, detail))
             except StateDirectoryLostError:
                 raise  # The run has stopped with its server, and taking its locks would recreate the directory.
             except BaseException as error:

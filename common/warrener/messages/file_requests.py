@@ -71,7 +71,7 @@ class ComparingQuery(JobQuery):
     """Whether `recorded` may lack variables, listings and files that count now. They are then no change."""
     chain: RunIdText | None = None
     """The first run of the task's chain. What the jobs of that chain have written is no change."""
-    attempt: Annotated[str, StringConstraints(pattern=r"^[\w-]{0,100}$")] = ""
+    attempt: Annotated[str, StringConstraints(pattern=r"^[\w-]*$", max_length=100)] = ""
     """With `chain`, the `file_name` of the task's running attempt. The write log knows with which files it started."""
 
 

@@ -88,6 +88,8 @@ class _RootCommandGroup(ExtensibleCommandGroup):
             raise
 
 
+HELP_OPTIONS = ["-h", "--help"]
+
 app = typer.Typer(
     name="warrener",
     cls=_RootCommandGroup,
@@ -96,7 +98,7 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode="rich",
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings={"help_option_names": HELP_OPTIONS},
 )
 
 

@@ -117,7 +117,7 @@ def _reject_unread_file(name: str) -> str:
 
 _Text = Annotated[str, StringConstraints(max_length=MAX_FILE_CHARS), AfterValidator(_reject_password)]
 _RequirementsText = Annotated[_Text, AfterValidator(_reject_local_paths)]
-_WheelName = Annotated[str, StringConstraints(pattern=r"^\w[\w.+!-]{0,200}\.whl$")]
+_WheelName = Annotated[str, StringConstraints(pattern=r"^\w[\w.+!-]*\.whl$", max_length=205)]
 _Wheel = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9+/=]*$"), AfterValidator(_check_wheel_size)]
 _VariableName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")]
 

@@ -173,6 +173,7 @@ def run(
     select = _build_selector(file, outputs or [], force=force, touch=touch) if outputs or touch else None
     if in_process:
         raise typer.Exit(_run_in_process(file, param or [], params or []))
+    ctx.with_resource(sharing_lookups({}))
     # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a
     # dry run would then replace that server.
     path = Path(file)
@@ -180,7 +181,6 @@ def run(
         directory = find_project_directory(path)
         starting = ctx.obj or start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run)
         ctx.with_resource(starting)
-    ctx.with_resource(sharing_lookups({}))  # Several checks plan the run.
     with pause_collection():
         from warrener.client.requests import build_run_request
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow

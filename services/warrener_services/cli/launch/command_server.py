@@ -9,6 +9,7 @@ command would have started itself. `entry_point` is the other end, and describes
 
 from __future__ import annotations
 
+import ctypes
 import io
 import marshal
 import os
@@ -56,7 +57,6 @@ _MODULES = (
     "warrener.local.runner",
     "warrener.packaging.python_definitions",
     "warrener.workflows.script_config",
-    "warrener_services.cli.__main__",
     "warrener_services.cli.formatting.dry_runs",
     "warrener_services.cli.formatting.live_view",
     "warrener_services.cli.input_parsing",
@@ -101,6 +101,7 @@ def _serve(listener: socket.socket, installation: list[int]) -> NoReturn:
     set_process_title(b"warrener command server")
     _preload()
     end_service_imports()
+    _spare_modules_at_exit()
     connections: dict[int, socket.socket] = {}
     signal.signal(signal.SIGCHLD, lambda *_: _reap_children(connections))
     while True:
@@ -136,13 +137,14 @@ def _preload() -> None:
     from warrener.api import login, run_files, runs, tasks
     from warrener.client.requests import build_run_request
     from warrener.workflows.loader import load_workflow
+    from warrener_services.cli.__main__ import HELP_OPTIONS
     from warrener_services.cli.command_groups import load_command
 
     for name in _MODULES:
         import_module(name)
     # Typer and pydantic build their validators on first use.
     for name in _COMMANDS:
-        load_command(name).make_context(name, [], resilient_parsing=True)
+        load_command(name).make_context(name, [], resilient_parsing=True, help_option_names=HELP_OPTIONS)
     load_workflow(_SAMPLE_WORKFLOW)
     build_run_request({})
     for view in (
@@ -156,6 +158,15 @@ def _preload() -> None:
         tasks.TaskDetailView,
     ):
         view.model_rebuild()
+
+
+def _spare_modules_at_exit() -> None:
+    """Keep the contents of the present modules from being freed, for which a child would have to copy their pages.
+
+    A child that has imported a user's modules ends as usual, so that their files are closed.
+    """
+    contents = [dict(vars(module)) for module in sys.modules.values() if type(module) is ModuleType]
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(contents))
 
 
 def _handle(connection: socket.socket, installation: list[int]) -> None:

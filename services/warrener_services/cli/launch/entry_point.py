@@ -76,6 +76,8 @@ def can_hand_over(args: list[str]) -> bool:
     if any("/dev/" in arg or "/proc/" in arg for arg in args):  # A shell turns `<(command)` into `/dev/fd/63`.
         return False
     match args:
+        case [] | [*_, "--help" | "-h"] if not any(arg.startswith("-") for arg in args[:-1]):
+            return True
         case ["run" | "validate", *rest]:
             is_special = any(
                 arg.startswith(("--on", "--target", "--profile", "--in-process")) or arg == "-" for arg in rest

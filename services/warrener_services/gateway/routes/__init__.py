@@ -27,7 +27,7 @@ ROUTE_MODULES = {
     "run_files": r"runs/[^/]+/(files|archive|file-pages|file-origin|task-inputs|directory)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
     "tasks": r"runs/[^/]+/tasks",
-    "task_logs": r"runs/[^/]+/tasks",
+    "task_logs": r"runs/[^/]+/tasks/.+/logs",
     "monitoring": r"tasks|stats|overview|host-failures|dead-letters/reasons|workers/[^/]+/restart|schema|/health",
     "apply": r"apply",
     "dry_runs": r"dry-runs",
