@@ -52,6 +52,19 @@ WARRENER_CLIENT = replace(
     settings="the same, but through the gateway; each call returns when it is committed, and its result is fetched",
     share=0.15,
 )
+WARRENER_DELAY = replace(
+    WARRENER_CLIENT,
+    name="warrener-delay",
+    title="Warrener, `.delay` from one thread",
+    settings="the same, but nobody waits for a result until all calls have been made",
+)
+WARRENER_ASYNC = replace(
+    WARRENER_CLIENT,
+    name="warrener-async",
+    title="Warrener, `AsyncClient`",
+    settings="through the gateway, with all calls made at once on one event loop",
+    share=0.6,
+)
 _CELERY_WITH_RESULTS = ComparedSystem(
     "celery-postgresql",
     "Celery",
@@ -66,6 +79,8 @@ SYSTEMS = (
     WARRENER,
     WARRENER_UNBATCHED,
     WARRENER_CLIENT,
+    WARRENER_DELAY,
+    WARRENER_ASYNC,
     ComparedSystem(
         "faststream",
         "FastStream",

@@ -15,8 +15,8 @@ from pathlib import Path
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow, start_services
 from benchmarks.metrics import percentile
 from benchmarks.publishing import CHECKOUT, describe_conditions
-from benchmarks.queues.client_calls import measure_client_calls
-from benchmarks.queues.compared_systems import WARRENER_CLIENT, WARRENER_UNBATCHED, ComparedSystem
+from benchmarks.queues.client_calls import CALLERS, measure_client_calls
+from benchmarks.queues.compared_systems import WARRENER_UNBATCHED, ComparedSystem
 from benchmarks.queues.results import METRIC_NAMES, RoundMetrics, SystemResult
 from benchmarks.submission import SubmitMode, submit
 from benchmarks.suite import throughput
@@ -81,8 +81,8 @@ async def _measure_warrener(
 ) -> RoundMetrics:
     broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
     async with start_services(fleet, broker, store) as installation:
-        if row.system is WARRENER_CLIENT:
-            return await measure_client_calls(installation, row.tasks, limits.singles)
+        if row.system in CALLERS:
+            return await measure_client_calls(installation, row.system, row.tasks, limits.singles)
         starts = await _measure_start_latency(installation, limits.singles)
         metrics = {
             **starts,

@@ -32,7 +32,7 @@ from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
-from warrener.model.ids import RunId, RunIdempotencyKey, new_token
+from warrener.model.ids import RunId, RunIdempotencyKey, get_run_shard, new_token
 from warrener.model.run_states import FINAL_RUN_STATES
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.control_plane.db.base import Transaction
@@ -132,6 +132,9 @@ class SimClient:
 
         run = await self._write(add)
         self._checks.record_acceptance(OWNER, key, run)
+        if self._rng.random() < 0.5:  # It is a lone run, whose wakeup only makes up for a lost notice.
+            self._store.notify(get_run_shard(run))
+            await asyncio.sleep(0.05)
         await self._publish(
             self._message(
                 CONTROL_EXCHANGE, "wake", SchedulerWakeupMessage(shards=list(range(self._shards))), durable=False

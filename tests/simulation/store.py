@@ -42,6 +42,8 @@ class SimDatabase:
         self.in_transaction = False
         """Whether a transaction is open. All processes share one connection, so none may block inside a transaction."""
 
+        self.listeners: list[asyncio.Queue[int]] = []
+
     def set_limits(self) -> None:
         """Insert the limits, classes and shares that the simulated workflows use."""
         rows = [(name, maximum, "tester", "", 0) for name, maximum in LIMITS.items()]
@@ -101,6 +103,22 @@ class SimStore:
         await self._simulate_latency()
         self._maybe_fail(self._faults.store_before, "read")
         return await self._sql.read(self._track_transaction(work))
+
+    has_notices = True
+
+    async def listen(self, on_notice: Callable[[int], None]) -> None:
+        self._database.listeners.append(notices := asyncio.Queue[int]())
+        try:
+            while True:
+                on_notice(await notices.get())
+        finally:
+            self._database.listeners.remove(notices)
+
+    def notify(self, shard: int) -> None:
+        """Send the notice of a commit. Each listener may miss it, or get it late or twice."""
+        for notices in self._database.listeners:
+            for delay_s in self._rng.choices((0.0, 0.0, 0.05, 3.0, 40.0), k=self._rng.choice((0, 1, 1, 2))):
+                asyncio.get_running_loop().call_later(delay_s, notices.put_nowait, shard)
 
     def _track_transaction(self, work: Callable[[Transaction], T]) -> Callable[[Transaction], T]:
         def tracked(tx: Transaction) -> T:

@@ -200,3 +200,26 @@ async def test_value_that_column_cannot_store_is_rejected(store: Store, url: str
             )
         )
     await store.read(lambda tx: tx.shards.list_all())
+
+
+@pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
+async def test_only_a_commit_sends_its_notice_and_a_listener_learns_of_its_lost_connection(
+    store: Store, store_factory: StoreFactory, postgresql
+) -> None:
+    notices = asyncio.Queue[int]()
+    listening = asyncio.create_task(store_factory().listen(notices.put_nowait))
+    is_listener = "FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND state = 'idle'"
+    while not await asyncio.to_thread(postgresql.sql, f"SELECT pid {is_listener}"):
+        assert not listening.done()
+
+    async def add(key: str, shard: int) -> None:
+        await store.apply(lambda _: (None, ChangeSet(notified_shard=shard, runs=RunChanges(new=[make_run_row(key)]))))
+
+    await add("first", 0)
+    with pytest.raises(StoreRejectedError):
+        await add("first", 1)
+    await add("second", 2)
+    assert [await notices.get(), await notices.get()] == [0, 2]
+    postgresql.sql(f"SELECT pg_terminate_backend(pid) {is_listener}")
+    with pytest.raises(StoreUnavailableError):
+        await listening

@@ -148,6 +148,11 @@ class Transaction:
                 queries.visible_projects = projects
         self.runs.visible_own_runs = own_runs
 
+    def use_indexes(self) -> None:
+        """Keep PostgreSQL from scanning a table, as it would in a new database, while this transaction lasts."""
+        if self._connection.dialect.name == "postgresql":
+            self._connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
+
     def write(self, changes: ChangeSet) -> None:
         """Write a change set as part of this transaction.
 
@@ -238,4 +243,16 @@ class Store(AsyncCloseable, Protocol):
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
         """Run a function on a consistent, read-only snapshot, and return its result."""
+        ...
+
+    @property
+    def has_notices(self) -> bool:
+        """Whether `listen` can be used."""
+        ...
+
+    async def listen(self, on_notice: Callable[[int], None]) -> None:
+        """Call a function with the `ChangeSet.notified_shard` of any process's commits, until cancelled.
+
+        A notice is only a hint to look for new runs, so it may be lost, late or repeated.
+        """
         ...

@@ -629,11 +629,30 @@ WRITE_WAL_RECORD = "pg_logical_emit_message(true, 'warrener', '')::text"
 """An SQL expression that changes no table, but makes the commit wait for synchronous standbys."""
 
 
-def write_to_postgresql(connection: Connection, changes: ChangeSet, *, force_wal: bool = False) -> None:
-    """Write a change set with a single statement. With `force_wal`, it writes a WAL record even if no row changes.
+NOTICE_CHANNEL = "warrener_runs"
+FENCED_MESSAGE = "another scheduler has taken over the shards, or another process has changed the tasks"
+
+
+def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
+    """Write a change set within a transaction.
 
     Raises:
         FencedError: If an epoch or a task's expected state does not match. The transaction is then aborted.
+    """
+    statement, arguments = build_postgresql_write(changes)
+    try:
+        if statement:
+            connection.exec_driver_sql(statement, tuple(arguments))
+    except DBAPIError as error:
+        if getattr(error.orig, "sqlstate", None) != _DIVISION_BY_ZERO:
+            raise
+        raise FencedError(FENCED_MESSAGE) from None
+
+
+def build_postgresql_write(changes: ChangeSet, *, force_wal: bool = False) -> tuple[str, list[Any]]:
+    """Return the single statement that writes a change set, and its arguments. It is empty if nothing is written.
+
+    With `force_wal`, it writes a WAL record even if no row changes.
     """
     epochs = changes.epochs
     arguments: list[Any] = [format_number_array([*epochs]), format_number_array([*epochs.values()])] if epochs else []
@@ -647,20 +666,14 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet, *, force_wal
             if name not in empty
         )
     if not arguments:
-        if force_wal:
-            connection.exec_driver_sql(f"SELECT {WRITE_WAL_RECORD}")
-        return
+        return f"SELECT {WRITE_WAL_RECORD}" if force_wal else "", []
     statement = _build_postgresql_statement(tuple(edits), fenced=bool(changes.epochs))
     if force_wal:
         statement += f", {WRITE_WAL_RECORD}"
-    try:
-        connection.exec_driver_sql(statement, tuple(arguments))
-    except DBAPIError as error:
-        if getattr(error.orig, "sqlstate", None) != _DIVISION_BY_ZERO:
-            raise
-        raise FencedError(
-            "another scheduler has taken over the shards, or another process has changed the tasks"
-        ) from None
+    if changes.notified_shard is not None:
+        arguments.append(str(changes.notified_shard))
+        statement += f", pg_notify('{NOTICE_CHANNEL}', ${len(arguments)})::text"
+    return statement, arguments
 
 
 @lru_cache

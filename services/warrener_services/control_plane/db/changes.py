@@ -171,6 +171,8 @@ class ChangeSet:
     """
 
     epochs: Mapping[int, int] = field(default_factory=dict)
+    notified_shard: int | None = None
+    """The shard whose scheduler the commit itself tells of a new run. See `Store.listen`."""
     runs: RunChanges = field(default_factory=RunChanges)
     tasks: TaskChanges = field(default_factory=TaskChanges)
     maps: MapTaskChanges = field(default_factory=MapTaskChanges)

@@ -17,10 +17,17 @@ from typing import TYPE_CHECKING, Any, cast
 from sqlalchemy import URL, Connection
 from sqlalchemy.exc import DisconnectionError
 
+from warrener.core.concurrency import wait_for_event
+from warrener.core.errors import FencedError, StoreRejectedError
 from warrener.fs.threads import await_uninterruptibly
 from warrener.plugins import require_extra
 from warrener_services.control_plane.db.backend import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
-from warrener_services.control_plane.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
+from warrener_services.control_plane.db.change_writer import (
+    FENCED_MESSAGE,
+    NOTICE_CHANNEL,
+    WRITE_WAL_RECORD,
+    build_postgresql_write,
+)
 from warrener_services.control_plane.db.changes import ChangeSet
 from warrener_services.control_plane.db.migrations import get_application_name
 
@@ -33,6 +40,7 @@ _STATEMENT_TIMEOUT_S = 60.0
 """The timeout for a statement. SQLAlchemy discards a connection on which a statement timed out."""
 _APPLY_TIMEOUT_S = 15.0
 """The timeout for a scheduler's writes. It is shorter than that for migrations, because the scheduler is blocked."""
+_LISTENER_CHECK_S = 120.0
 _SHORT_QUERY_SETTINGS = {"jit": "off", "max_parallel_workers_per_gather": "0"}
 """Warrener runs many short statements, for which JIT compilation and parallel workers cost more than they save."""
 _INDEX_ONLY_SETTINGS = {
@@ -90,8 +98,25 @@ class PostgresqlBackend:
                 result, changes = await connection.run_sync(lambda own: read(_defer_connection(own, previous)))
             if previous is not None:
                 await previous.wait()
-            await connection.run_sync(_write_changes, changes)
+            await _write_changes(connection, changes)
             return result
+
+    async def listen(self, on_notice: Callable[[int], None]) -> None:
+        """Pass on the notices of commits until cancelled. Raise `OSError` if the connection is lost."""
+        import asyncpg
+
+        is_closed = asyncio.Event()
+        session = await self._connector.connect(server_settings={"application_name": get_application_name()})
+        try:
+            session.add_termination_listener(lambda _: is_closed.set())
+            await session.add_listener(NOTICE_CHANNEL, lambda *notice: on_notice(int(notice[-1])))
+            while not await wait_for_event(is_closed, _LISTENER_CHECK_S):
+                await session.execute("SELECT 1", timeout=_APPLY_TIMEOUT_S)  # A firewall may have dropped it silently.
+        except (asyncpg.PostgresError, asyncpg.InterfaceError) as error:
+            raise ConnectionError(str(error)) from error
+        finally:
+            session.terminate()
+        raise ConnectionError("the connection was closed")
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         async with _connect(self._engine) as connection:
@@ -119,9 +144,25 @@ def _run_in_transaction(connection: Connection, work: Callable[[Connection], T],
     return result
 
 
-def _write_changes(connection: Connection, changes: ChangeSet) -> None:
-    session = _get_session(connection)
-    write_to_postgresql(connection, changes, force_wal=session.is_replicated)
+async def _write_changes(connection: AsyncConnection, changes: ChangeSet) -> None:
+    """Give the statement to asyncpg itself. Going through SQLAlchemy would add a fifth to the time of a small one."""
+    import asyncpg
+
+    assert connection.sync_connection is not None
+    session = _get_session(connection.sync_connection)
+    statement, arguments = build_postgresql_write(changes, force_wal=session.is_replicated)
+    try:
+        if statement:
+            await session.fetchval(statement, *arguments)
+    except asyncpg.DivisionByZeroError:
+        raise FencedError(FENCED_MESSAGE) from None
+    except (asyncpg.DataError, asyncpg.IntegrityConstraintViolationError) as error:
+        raise StoreRejectedError(f"the database rejected the data: {str(error).splitlines()[0][:300]}") from error
+    except BaseException as error:
+        session.terminate()  # The statement may still be running, so the pool must replace this connection.
+        if isinstance(error, asyncpg.PostgresError | asyncpg.InterfaceError | asyncpg.InternalClientError):
+            raise ConnectionError(str(error)) from error
+        raise
     _require_confirmed_commit(session)
 
 

@@ -162,6 +162,14 @@ class SqlStore(AsyncCloseable):
     async def read(self, work: Callable[[Transaction], T]) -> T:
         return await self._run(lambda connection: work(Transaction(connection)), "read")
 
+    @property
+    def has_notices(self) -> bool:
+        return isinstance(self._database, PostgresqlBackend)
+
+    async def listen(self, on_notice: Callable[[int], None]) -> None:
+        assert isinstance(self._database, PostgresqlBackend)
+        await self._translate_errors(self._database.listen(on_notice))
+
     async def read_raw(self, work: Callable[[Connection], T]) -> T:
         """Run a read-only function on the raw connection, for cases in which the tables may be missing or newer."""
         return await self._run(work, "read")

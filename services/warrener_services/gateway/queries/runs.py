@@ -619,6 +619,7 @@ def list_run_results(tx: Transaction, runs: Sequence[RunId], *, with_outputs: bo
 
     Unfinished runs are left out, as are those that do not fit into one response.
     """
+    tx.use_indexes()
     rows = {row.id: row for row in tx.runs.list_completions(runs)}
     results = [RunResult(run=run) for run in runs if run not in rows]
     to_load: list[RunId] = []

@@ -18,7 +18,7 @@ from warrener.model.ids import RUN_ID_RESOLUTION
 from warrener.scheduling.limits import check_limit_uses
 from warrener_services.control_plane.configuration.active_policy import ActiveSchedulingPolicy, describe_max_priority
 from warrener_services.control_plane.db.base import Transaction
-from warrener_services.control_plane.db.rows.runs import WorkflowDefinitionRow
+from warrener_services.control_plane.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.control_plane.events.workflow_links import validate_run_windows
 from warrener_services.control_plane.runs.run_admission import get_concurrency_rejection
 from warrener_services.control_plane.runs.worker_matching import (
@@ -55,6 +55,7 @@ _SUBPROCESS_CODE = "from warrener_services.gateway.submissions.validation import
 
 DEPLOY_AGAIN = "deploy the workflow again with `warrener deploy FILE`"
 """What to do if the uploaded files of a deployed workflow are missing."""
+_NOTICE_TIMEOUT_S = 0.05
 _UPLOAD_FIRST = "upload it with --dir or Client.prepare"
 
 
@@ -106,22 +107,39 @@ async def admit_submission(
         from warrener_services.gateway.runs.command_variables import record_used_variables
 
         await record_used_variables(gateway, submission.definition, submission.rows)
-    submitted = await gateway.submission_writer.add(submission)
-    for row, run in zip(submission.rows, submitted.runs, strict=True):
-        add_audit_project(row.project, [run.id])
-    new = {row.shard for row, run in zip(submission.rows, submitted.runs, strict=True) if run.new}
-    if new:
-        gateway.wake(
-            new,
-            is_urgent=any(row.priority == MAX_PRIORITY for row in submission.rows),
-            has_only_runs=not any(row.not_before or row.expires_at or row.origin for row in submission.rows),
-        )
+    submitted = await _commit(gateway, submission)
     if warnings:
         update = {"note": "\n".join(warnings)}
         return SubmitResponse(
             runs=[run.model_copy(update=update) if run.new else run for run in submitted.runs[:1]] + submitted.runs[1:]
         )
     return submitted
+
+
+async def _commit(gateway: GatewayContext, submission: ValidatedSubmission) -> SubmitResponse:
+    """Commit the runs of a submission, and tell their schedulers: at once, unless it is one of a quick series."""
+    rows = submission.rows
+    has_only_runs = not any(row.not_before or row.expires_at or row.origin for row in rows)
+    is_lone = gateway.submission_writer.is_quiet
+    is_notified = is_lone and has_only_runs and len(rows) == 1 and gateway.store.has_notices
+    submitted = await gateway.submission_writer.add(submission, rows[0].shard if is_notified else None)
+    for row, run in zip(rows, submitted.runs, strict=True):
+        add_audit_project(row.project, [run.id])
+    new = {row.shard for row, run in zip(rows, submitted.runs, strict=True) if run.new}
+    if new and is_notified:
+        gateway.run_watchers.unheard.add(rows[0].id)
+        asyncio.get_running_loop().call_later(_NOTICE_TIMEOUT_S, _wake_if_unheard, gateway, rows[0])
+    elif new:
+        is_urgent = is_lone or any(row.priority == MAX_PRIORITY for row in rows)
+        gateway.wake(new, is_urgent=is_urgent, has_only_runs=has_only_runs)
+    return submitted
+
+
+def _wake_if_unheard(gateway: GatewayContext, run: RunRow) -> None:
+    """Make up for a lost notice, unless an event has shown that the scheduler knows the run."""
+    if run.id in gateway.run_watchers.unheard:
+        gateway.run_watchers.unheard.remove(run.id)
+        gateway.wake({run.shard}, has_only_runs=True)
 
 
 async def _find_lowered_priorities(

@@ -32,6 +32,7 @@ _MAX_BATCH_RUNS = 1_000
 """The maximum number of runs in a transaction that several submissions share."""
 _RANDOM_KEY_PATTERN = re.compile("[0-9a-f]{20}")
 """A key that a client has drawn is almost always new, so it is looked up only if the database rejects it."""
+_SERIES_GAP_S = 0.015
 _FAILURE_WINDOW_S = 15.0
 _MAX_ID_LEAD = timedelta(seconds=10)
 _MAX_COMMIT_TRIES = 4
@@ -43,6 +44,7 @@ class _PendingSubmission:
     """A validated submission that is waiting to be committed."""
 
     submission: ValidatedSubmission
+    notified_shard: int | None
     future: asyncio.Future[SubmitResponse] = field(default_factory=asyncio.Future)
 
 
@@ -51,7 +53,8 @@ class SubmissionWriter:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._failed_at_s = float("-inf")
+        self._failed_at_s = self._finished_s = float("-inf")
+        self._unfinished = 0
         self._waiting: list[_PendingSubmission] = []
         self._has_pending = asyncio.Event()
         self.next_call_at: datetime | None = None
@@ -61,12 +64,25 @@ class SubmissionWriter:
         """Return the time for the ID of the next call. It follows a clock that has been set back."""
         return self.next_call_at if self.next_call_at and now < self.next_call_at < now + _MAX_ID_LEAD else now
 
-    async def add(self, submission: ValidatedSubmission) -> SubmitResponse:
-        """Queue a submission, and return once it is committed. Either all of its runs are committed, or none."""
-        pending = _PendingSubmission(submission)
+    @property
+    def is_quiet(self) -> bool:
+        """Whether the next submission is a lone one, and not part of a series that is cheaper to start together."""
+        return not self._unfinished and asyncio.get_running_loop().time() >= self._finished_s + _SERIES_GAP_S
+
+    async def add(self, submission: ValidatedSubmission, notified_shard: int | None = None) -> SubmitResponse:
+        """Queue a submission, and return once it is committed. Either all of its runs are committed, or none.
+
+        `notified_shard` is that of `ChangeSet`.
+        """
+        pending = _PendingSubmission(submission, notified_shard)
         self._waiting.append(pending)
         self._has_pending.set()
-        return await pending.future
+        self._unfinished += 1
+        try:
+            return await pending.future
+        finally:
+            self._unfinished -= 1
+            self._finished_s = asyncio.get_running_loop().time()
 
     @property
     def has_recent_failure(self) -> bool:
@@ -158,6 +174,7 @@ def _build_changes(
     continued = [(earlier.id, row.id) for row in new if row.continues for earlier in tx.runs.list_chain(row)]
     definition_rows = [definitions[digest] for digest in sorted(definitions)]
     return responses, ChangeSet(
+        notified_shard=batch[0].notified_shard,  # A lone submission finds no others waiting.
         runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations, continued=continued),
         commands=RunCommandChanges(audit_entries=audit_entries),
         schedules=ScheduleChanges(occurrences=occurrences),

@@ -107,6 +107,9 @@ def _iter_deadlines(tick: Tick) -> Iterator[datetime | None]:
 def poll_database(tick: Tick) -> None:
     """Process new runs, run commands and due tasks if a poll is due."""
     state = tick.state
+    if state.run_notice_at is not None:
+        state.run_notice_at = None
+        tick.was_woken = tick.should_poll_runs = True
     if not tick.should_poll:
         if tick.should_poll_runs:
             _poll_new_runs(tick)

@@ -70,6 +70,8 @@ from warrener_services.scheduler.tick.alerts import build_clock_skew_alert
 
 log = structlog.get_logger(__name__)
 
+_LISTEN_PAUSE_S = 1.0
+
 PREFETCH = 400
 SUBMISSIONS_PREFETCH = 128
 
@@ -235,6 +237,7 @@ class SchedulerService:
                 self._save_run_times_periodically(),
                 self._retention.run(epochs),
                 self._listen_for_demand(),
+                *([self._listen_for_runs(wakeup)] if self._store.has_notices else ()),
                 pools.run(self._listen_for_commits()),
                 planner.run(),
                 allocator.run(),
@@ -250,6 +253,21 @@ class SchedulerService:
             await self._run_ticks(pools, buffers[1], planner, allocator, wakeup)
             # The leases are still being renewed, so a task that lost its cancellation would block these shards forever.
             await cancel_and_wait(*background)
+
+    async def _listen_for_runs(self, wakeup: asyncio.Event) -> None:
+        """Start a tick whenever the commit of a lone run says so. Without this, its gateway's wakeup comes later."""
+
+        def handle(shard: int) -> None:
+            if self._engine.state.owns(shard):
+                self._engine.state.run_notice_at = self._clock.now()
+                wakeup.set()
+
+        while True:
+            try:
+                await self._store.listen(handle)
+            except StoreUnavailableError as error:
+                log.debug("cannot listen for new runs", reason=str(error))
+            await asyncio.sleep(_LISTEN_PAUSE_S)
 
     async def _run_ticks(
         self,

@@ -178,6 +178,8 @@ class SchedulerState:
     """The epoch of each shard that this scheduler leads."""
     next_poll_at: datetime | None = None
     """When to poll the database next."""
+    run_notice_at: datetime | None = None
+    """When the database told of a new run, until a tick has looked for it."""
     busy_until: datetime | None = None
     """Until when the database is polled every second (see `state/polling.py`)."""
 
@@ -311,7 +313,8 @@ class SchedulerState:
     @property
     def next_tick_at(self) -> datetime | None:
         """When a tick must run even if no message arrives, either to poll or to publish the demand."""
-        return min(filter(None, (self.next_poll_at, self.peers.republish_at, self.queue_waits.due_at)), default=None)
+        times = (self.next_poll_at, self.run_notice_at, self.peers.republish_at, self.queue_waits.due_at)
+        return min(filter(None, times), default=None)
 
     def is_busy(self, now: datetime) -> bool:
         """Return whether something has changed so recently that the database is still polled every second."""

@@ -55,6 +55,7 @@ from warrener_services.control_plane.db.queries.base import (
     BaseQueries,
     OwnRuns,
     SqlRowListParameter,
+    build_in_condition,
     build_shard_condition,
     build_text_parameter,
     to_shard_tuple,
@@ -687,7 +688,7 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
 
 @lru_cache
 def _build_select_completions(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
-    bound = build_text_parameter(dialect)
+    is_wanted, bound = build_in_condition(runs, dialect, ("id",))
     other_states = [literal_column(f"'{state}'", Text) for state in RunState if state != RunState.SUCCEEDED]
     length = select(func.coalesce(func.sum(func.length(tasks.c.output)), 0))
     length = length.where(tasks.c.run == runs.c.id, ~IS_REPLACED)
@@ -697,7 +698,7 @@ def _build_select_completions(dialect: str) -> tuple[AnySelect, SqlRowListParame
         runs.c.state,
         case((runs.c.state.not_in(other_states), length.scalar_subquery())),
     )
-    return query.join(bound.table, runs.c.id == bound.table.c.text), bound
+    return query.where(is_wanted), bound
 
 
 @lru_cache

@@ -62,6 +62,7 @@ from warrener_services.control_plane.db.queries.base import (
     BaseQueries,
     Parameters,
     SqlRowListParameter,
+    build_in_condition,
     build_shard_condition,
     build_task_refs_parameter,
     build_text_parameter,
@@ -763,9 +764,9 @@ def _build_select_with_logs(dialect: str) -> tuple[AnySelect, SqlRowListParamete
 
 @lru_cache
 def _build_select_outputs(dialect: str) -> tuple[AnySelect, SqlRowListParameter]:
-    bound = build_text_parameter(dialect)
+    is_wanted, bound = build_in_condition(tasks, dialect, ("run",))
     items = select(maps.c.size).where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).scalar_subquery()
-    query = select(*tasks.c["run", "n", "name", "output"], items).join(bound.table, tasks.c.run == bound.table.c.text)
+    query = select(*tasks.c["run", "n", "name", "output"], items).where(is_wanted)
     return query.where(tasks.c.parent.is_(None), tasks.c.state == TaskState.SUCCEEDED.value).order_by(tasks.c.n), bound
 
 
