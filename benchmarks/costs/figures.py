@@ -8,8 +8,8 @@ from collections.abc import Mapping
 BUDGETS: Mapping[str, Mapping[str, float]] = {
     "job": {"core": 1_800, "templates": 2.1},
     "call": {"core": 1_400, "templates": 0.1},
-    "step": {"core": 2_600, "templates": 0.1},
-    "unchanged": {"core": 275, "templates": 0.1},
+    "step": {"core": 2_550, "templates": 0.1},
+    "unchanged": {"core": 245, "templates": 0.1},
 }
 """The highest figures that the tests accept. They leave room for the noise of a busy machine.
 

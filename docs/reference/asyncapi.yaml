@@ -1469,7 +1469,8 @@ components:
           title: Chain
         attempt:
           default: ''
-          pattern: ^[\w-]{0,100}$
+          maxLength: 100
+          pattern: ^[\w-]*$
           title: Attempt
           type: string
       required:
@@ -3222,7 +3223,8 @@ components:
           title: Chain
         attempt:
           default: ''
-          pattern: ^[\w-]{0,100}$
+          maxLength: 100
+          pattern: ^[\w-]*$
           title: Attempt
           type: string
       required:
