@@ -104,7 +104,9 @@ class CacheHarness(EventsHarness):
         ran = [attempt for attempt in ran if attempt.ref not in self._declined]
         return {attempt.task_name: self.get_task(attempt.run, attempt.n).cache_miss for attempt in ran}
 
-    def execute(self, attempts: list[Dispatch]) -> None:
+    def execute(self, attempts: list[Dispatch], *, together: bool = False) -> None:
+        """Execute some attempts, and report each in a tick of its own, or all `together`."""
+        reports = []
         # The scheduler compares when a file was missed and when it was recreated.
         self.now += timedelta(milliseconds=1)
         for attempt in attempts:
@@ -112,7 +114,10 @@ class CacheHarness(EventsHarness):
             grant = attempt if attempt.token else self.grant(worker, attempt)
             report = asyncio.run(self._execute(attempt))
             outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
-            self.deliver(worker.report(grant, outcome, **report))
+            reports.append(worker.report(grant, outcome, **report))
+            if not together or attempt is attempts[-1]:
+                self.deliver(*reports)
+                reports.clear()
         self.settle()
 
     def dry_run(self, tasks: Any, top: Any = None, **request: Any) -> dict[str, Any]:

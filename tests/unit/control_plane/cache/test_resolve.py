@@ -112,6 +112,17 @@ def test_items_with_equal_traces_share_their_questions(harness: CacheHarness) ->
     assert len(harness.run(build_maps(30))) == 60
 
 
+def test_map_does_not_take_the_unchanged_items_of_the_next_one(harness: CacheHarness) -> None:
+    tasks = {name: step(f"{name}/{{{{ item }}}}", "f0", for_each=[*range(5)]) for name in "abc"}
+    harness.run(tasks)
+    run = harness.last_run = harness.start(tasks)
+    harness.execute(harness.list_in_flight(), together=True)
+    assert harness.finish() == {}
+    assert harness.get_run(run).state == "succeeded"
+    maps = harness.transact(lambda tx: tx.maps.list_with_items(run))
+    assert [(row.created, row.cached) for row in maps] == [(5, 5)] * 3
+
+
 def test_result_that_is_deleted_after_its_question_is_not_reused(harness: CacheHarness) -> None:
     harness.run(build_maps(5))
     harness.last_run = harness.start(build_maps(5))
@@ -127,7 +138,8 @@ def test_items_reused_together_get_the_rows_that_they_would_get_one_by_one(tmp_p
     tasks = {
         "first": step("one/{{ item }}", "in{{ item }}", for_each=[*range(12)]),
         "second": step("two/{{ item }}", "one/{{ item }}", "shared"),
-        "all": step("total", "two/*"),
+        "third": step("three/{{ item }}", "two/{{ item }}"),
+        "all": step("total", "three/*"),
     }
 
     def run_history(directory: Path) -> list[Any]:

@@ -155,7 +155,8 @@ def reuse_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
     counts = active_map.row
     prechecks = tick.state.runs.prechecks.get(counts.run, {})
     first = counts.first + counts.created
-    numbers = [*takewhile(partial(_may_be_reused, prechecks), range(first, first + _REUSED_TOGETHER))]
+    remaining = range(first, counts.first + counts.size)
+    numbers = [*takewhile(partial(_may_be_reused, prechecks), remaining[:_REUSED_TOGETHER])]
     preload_prechecks(tick, counts.run, numbers)
     for n in numbers:
         precheck = prechecks[n]
@@ -184,8 +185,9 @@ def set_item_spec(tick: Tick, row: TaskRow, template: MapItemTemplate, spec: Map
 def count_before_reuse(tick: Tick, active_map: ActiveMap, limit: int) -> int:
     """Return how many of a map's next items, up to a limit, come before one that is left to `reuse_items`."""
     prechecks = tick.state.runs.prechecks.get(active_map.row.run, {})
-    first = active_map.row.first + active_map.row.created
-    return next((count for count in range(1, limit) if _may_be_reused(prechecks, first + count)), limit)
+    counts = active_map.row
+    later = range(1, min(limit, counts.size - counts.created))
+    return next((count for count in later if _may_be_reused(prechecks, counts.first + counts.created + count)), limit)
 
 
 def _may_be_reused(prechecks: Mapping[int, Precheck], n: int) -> bool:
