@@ -7,7 +7,7 @@ pattern it means `**/*`. As in a shell, neither matches a leading dot. `?` and `
 This module also runs on the hosts of jobs, where it can import only the standard library.
 """
 
-# ruff: noqa: PTH110, PTH112, PTH118 - this is done for every job, and pathlib is slow
+# ruff: noqa: PTH112, PTH118 - this is done for every job, and pathlib is slow
 from __future__ import annotations
 
 import fnmatch
@@ -169,8 +169,13 @@ def match_source_paths(directory: Path, pattern: str, results_dir: str = DEFAULT
     return sorted(iter_source_paths(directory, pattern, results_dir), key=lambda path: path.split("/"))
 
 
-def iter_source_paths(directory: Path, pattern: str, results_dir: str = DEFAULT_RESULTS_DIR) -> Iterator[str]:
-    """Yield the results of `match_source_paths` in any order, and read no more of a directory than is needed."""
+def iter_source_paths(
+    directory: Path, pattern: str, results_dir: str = DEFAULT_RESULTS_DIR, *, with_dangling: bool = False
+) -> Iterator[str]:
+    """Yield the results of `match_source_paths` in any order, and read no more of a directory than is needed.
+
+    `with_dangling` also yields the links whose targets do not exist.
+    """
     relative = "/".join(filter(None, pattern.split("/")))
     start = "/" if pattern.startswith("/") else ""
     if not relative:
@@ -186,7 +191,7 @@ def iter_source_paths(directory: Path, pattern: str, results_dir: str = DEFAULT_
             if (real_path := os.path.realpath(path)) in above:  # A link leads back up.
                 continue
             above = (*above, real_path)
-        for name in _iter_candidates(path, rests):
+        for name in _iter_candidates(path, rests, os.path.lexists if with_dangling else os.path.exists):
             found = descend(rests, name)
             if not found or (is_deep and skips(pattern, prefix + name, results_dir)):
                 continue
@@ -196,11 +201,11 @@ def iter_source_paths(directory: Path, pattern: str, results_dir: str = DEFAULT_
                 pending.append((f"{prefix}{name}/", found - {""}, above))
 
 
-def _iter_candidates(directory: str, patterns: Iterable[str]) -> Iterator[str]:
+def _iter_candidates(directory: str, patterns: Iterable[str], exists: Callable[[str], bool]) -> Iterator[str]:
     """Yield the existing names in a directory, or only those with which some patterns start if that is known."""
     names = {pattern.partition("/")[0] for pattern in patterns}
     if not any("*" in name for name in names):
-        yield from (name for name in names if os.path.exists(directory + name))
+        yield from (name for name in names if exists(directory + name))
         return
     with suppress(OSError), os.scandir(directory) as entries:
-        yield from (entry.name for entry in entries if not entry.is_symlink() or os.path.exists(entry.path))
+        yield from (entry.name for entry in entries if not entry.is_symlink() or exists(entry.path))

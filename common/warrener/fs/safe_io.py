@@ -129,6 +129,9 @@ def open_resolved_fd(path: Path | str) -> Descriptor:
             dir_fd = os.open(part or ("." if descriptors else "/"), flags, dir_fd=dir_fd)
             descriptors.append(dir_fd)
         return open_regular_fd(name, dir_fd=dir_fd)
+    except OSError as error:
+        error.filename = os.fspath(path)  # It would name only one part.
+        raise
     finally:
         for dir_fd in descriptors:
             os.close(dir_fd)

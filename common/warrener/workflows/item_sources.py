@@ -311,12 +311,16 @@ def list_glob_items(
     if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
-    local, examined = tee(iter_source_paths(base, pattern, spec.results_dir) if base else ())
+    local, examined = tee(iter_source_paths(base, pattern, spec.results_dir, with_dangling=True) if base else ())
     sources = (path for path in chain(uploaded, local) if upstream is None or not upstream.is_replaced(path))
     items = _match(spec, chain(paths, sources), max_items)
     reader = SourceReader(access, None)
+    provided = {*paths, *uploaded}
     for path in sorted(examined):
-        reader.resolve(path if path[0] == "/" else f"{base}/{path}")
+        reader.resolve(whole_path := path if path[0] == "/" else f"{base}/{path}")
+        if path in items and path not in provided and reader.find(whole_path) is None:
+            message = f"{path} matches {spec.pattern}, but is a link whose target does not exist"
+            raise TaskFailedError(FailureCause.ERROR, f"{message}; restore the target, or delete the link")
     hint = suggest_path(base, fixed) if base and fixed and not items and not uploaded else ""
     return _validate_matches(spec, items, f"in {' or in '.join(places) or 'the uploaded files'}{hint}")
 

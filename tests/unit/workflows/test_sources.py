@@ -232,6 +232,17 @@ def test_glob_matches_outputs_code_and_sources_except_those_that_a_task_removed(
     assert [*list_glob_items(glob, upstream, LocalAccess(trusts_workflows=True), upload).values()] == [*"BCD"]
 
 
+@pytest.mark.parametrize(("pattern", "link"), [("data/{s}.fq", "data/C.fq"), ("{d}/A.fq", "other/A.fq")])
+def test_glob_does_not_leave_out_a_link_whose_target_is_missing(project: Path, pattern: str, link: str) -> None:
+    (project / link).parent.mkdir(exist_ok=True)
+    (project / "data/.#A.fq").symlink_to("the lock of an editor")
+    glob = ItemSourceSpec(pattern=pattern, directory=str(project))
+    assert list_glob_items(glob, None, LocalAccess(trusts_workflows=True))
+    (project / link).symlink_to("/unmounted/sample.fq")
+    with pytest.raises(TaskFailedError, match=f"{link} matches .* is a link whose target does not exist"):
+        list_glob_items(glob, None, LocalAccess(trusts_workflows=True))
+
+
 def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(project: Path) -> None:
     reader = {"shell": "cat out.txt", "outputs": "copy"}
     assert list_sources(project, {"w": {"outputs": "out.txt", "shell": "true"}, "r": reader}) == []
