@@ -110,10 +110,10 @@ class DigestCache:
                 return stats, known[2]
         with open_resolved_fd(real_path) as file:
             before = os.fstat(file)
-            may_be_kept = before.st_size < MIN_REMEMBERED_BYTES and is_settled(before)
+            is_cacheable = before.st_size < MIN_REMEMBERED_BYTES and is_settled(before)
             digest = self.get_digest(file)
             stats = os.fstat(file)
-        if may_be_kept and get_stamp(stats) == get_stamp(before):
+        if is_cacheable and get_stamp(stats) == get_stamp(before):
             if len(_small_sources) >= _MAX_SMALL_SOURCES:
                 _small_sources.clear()
             _small_sources[real_path] = stats.st_dev, get_stamp(stats), digest

@@ -84,7 +84,7 @@ async def test_wakeup_follows_only_a_notice_that_was_lost(is_heard):
         assert (gateway.store.notices, wakeups) == ([0], [])
         gateway.run_watchers.notify([run] * is_heard)
         await asyncio.sleep(0.05)
-        assert (len(wakeups), gateway.run_watchers.unheard) == (int(not is_heard), set())
+        assert (len(wakeups), gateway.run_watchers.without_events) == (int(not is_heard), set())
 
 
 @virtual_time

@@ -145,7 +145,7 @@ def _run_in_transaction(connection: Connection, work: Callable[[Connection], T],
 
 
 async def _write_changes(connection: AsyncConnection, changes: ChangeSet) -> None:
-    """Give the statement to asyncpg itself. Going through SQLAlchemy would add a fifth to the time of a small one."""
+    """Execute the statement with asyncpg directly, which saves each commit the overhead of SQLAlchemy."""
     import asyncpg
 
     assert connection.sync_connection is not None

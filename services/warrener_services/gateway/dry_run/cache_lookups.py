@@ -113,8 +113,8 @@ class CachePredictor:
             return {}
         self._dry_run.near = await read(lambda tx: _load_holder(tx, traced[min(traced)])) or self._dry_run.near
         files = {n: parse_task_files(result.files) for n, result in traced.items()}
-        asking = {result.trace: n for n, result in traced.items()}  # The items of a map often have equal traces.
-        queries = [TraceQuery(n=n, trace=trace or "", expected=files[n].expected) for trace, n in asking.items()]
+        queried = {result.trace: n for n, result in traced.items()}  # The items of a map often have equal traces.
+        queries = [TraceQuery(n=n, trace=trace or "", expected=files[n].expected) for trace, n in queried.items()]
         try:
             answers = await self._dry_run.files.query_inputs(
                 queries, task.scheduling_key.task_queue, self._dry_run.near

@@ -77,7 +77,7 @@ _MAX_INLINE_TASKS = 1_000
 _DEBOUNCE_S = 0.05
 """How long to wait after a run's first change, so that one response includes the changes that follow it."""
 _FIRST_READ_DELAY_S = 0.05
-"""How long a request for the result of a new run waits for an event before it asks the database."""
+"""How long a request for the result of a new run waits for an event before it queries the database."""
 _BATCHING_PER_RUN_S = 0.0001
 """How long a request for the results of many runs collects them, per run. A single result is returned immediately."""
 _KeepFinallyParam = Annotated[
@@ -445,8 +445,8 @@ async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list
     deadline_s = clock() + request.wait
     gateway.flush_wakeups()
     with gateway.run_watchers.watch(*runs) as watcher:
-        is_too_early = request.wait > 0 and gateway.run_watchers.unheard.issuperset(runs)
-        has_event = is_too_early and await watcher.wait_for_end(min(request.wait, _FIRST_READ_DELAY_S))
+        are_all_new = request.wait > 0 and gateway.run_watchers.without_events.issuperset(runs)
+        has_event = are_all_new and await watcher.wait_for_end(min(request.wait, _FIRST_READ_DELAY_S))
         while True:
             if batching_s > 0:
                 await asyncio.sleep(batching_s)

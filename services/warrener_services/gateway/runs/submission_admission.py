@@ -127,18 +127,18 @@ async def _commit(gateway: GatewayContext, submission: ValidatedSubmission) -> S
         add_audit_project(row.project, [run.id])
     new = {row.shard for row, run in zip(rows, submitted.runs, strict=True) if run.new}
     if new and is_notified:
-        gateway.run_watchers.unheard.add(rows[0].id)
-        asyncio.get_running_loop().call_later(_NOTICE_TIMEOUT_S, _wake_if_unheard, gateway, rows[0])
+        gateway.run_watchers.without_events.add(rows[0].id)
+        asyncio.get_running_loop().call_later(_NOTICE_TIMEOUT_S, _wake_unless_started, gateway, rows[0])
     elif new:
         is_urgent = is_lone or any(row.priority == MAX_PRIORITY for row in rows)
         gateway.wake(new, is_urgent=is_urgent, has_only_runs=has_only_runs)
     return submitted
 
 
-def _wake_if_unheard(gateway: GatewayContext, run: RunRow) -> None:
+def _wake_unless_started(gateway: GatewayContext, run: RunRow) -> None:
     """Make up for a lost notice, unless an event has shown that the scheduler knows the run."""
-    if run.id in gateway.run_watchers.unheard:
-        gateway.run_watchers.unheard.remove(run.id)
+    if run.id in gateway.run_watchers.without_events:
+        gateway.run_watchers.without_events.remove(run.id)
         gateway.wake({run.shard}, has_only_runs=True)
 
 

@@ -21,7 +21,7 @@ class RunChangeWaiterRegistry:
     def __init__(self) -> None:
         self._watchers: dict[str, set[RunChangeWaiter]] = defaultdict(set)
         self._closed = asyncio.Event()
-        self.unheard: set[str] = set()
+        self.without_events: set[str] = set()
         """The lone runs that this gateway has accepted a moment ago, until their first event."""
 
     @property
@@ -53,7 +53,7 @@ class RunChangeWaiterRegistry:
     def notify(self, runs: Iterable[str], ended: Collection[str] = ()) -> None:
         """Wake the watchers of runs that have changed. `ended` names those of them that have reached a final state."""
         for run in {*runs, ANY_RUN}:
-            self.unheard.discard(run)
+            self.without_events.discard(run)
             for watcher in self._watchers.get(run, ()):
                 watcher.notify(run, has_ended=run in ended)
 

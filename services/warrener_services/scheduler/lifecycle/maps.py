@@ -333,7 +333,7 @@ def _advance_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate,
     """Add more items from the list of a map, or finish the map."""
     if not is_exhausted(active_map.row, active_map.policy) and (reused := reuse_items(tick, active_map, template)):
         _add_to_run_counts(tick, run, active_map.row, reused)
-        _go_on(tick, active_map, template)
+        _mark_pending_with_followers(tick, active_map, template)
         return
     if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
         return
@@ -410,7 +410,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
             tick.state.maps.mark_all_pending(run.id, other_than=row.ref)
 
 
-def _go_on(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
+def _mark_pending_with_followers(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
     """Look again at a map that has added items, and at those that follow it."""
     tick.state.maps.mark_pending(active_map.row.ref)
     if template.followers:
@@ -463,7 +463,7 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
-        _go_on(tick, active_map, template)
+        _mark_pending_with_followers(tick, active_map, template)
     if started < len(startable) and not active_map.awaited_helpers:
         tick.maps.postponed.add(row.ref)
     return not startable and not any(upstream.is_open for upstream in maps.values())

@@ -24,8 +24,8 @@ from warrener_services.control_plane.db.rows.tasks import ConditionalTaskUpdate,
 from warrener_services.control_plane.rules.stored_spec import StoredSpec
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
-_MAX_KEPT_ITEMS = 4_000
-_MAX_KEPT_ITEM_CHARS = 4_000
+_MAX_CACHED_ITEMS = 4_000
+_MAX_CACHED_ITEM_CHARS = 4_000
 
 
 class PendingQuery(NamedTuple):
@@ -213,15 +213,15 @@ class TickTasks:
     def finalize(self, changes: TaskChanges) -> None:
         changes.new = list(self.new.values())
         changes.updated = list(self.changed.values())
-        kept = self._state.runs.succeeded_items
+        cached = self._state.runs.succeeded_items
         for ref in self.changed:
-            kept.pop(ref, None)
-        if len(kept) > _MAX_KEPT_ITEMS:
-            kept.clear()
-        kept.update((row.ref, row) for row in self.finished if _is_worth_keeping(row))
+            cached.pop(ref, None)
+        if len(cached) > _MAX_CACHED_ITEMS:
+            cached.clear()
+        cached.update((row.ref, row) for row in self.finished if _is_worth_caching(row))
 
 
-def _is_worth_keeping(row: TaskRow) -> bool:
+def _is_worth_caching(row: TaskRow) -> bool:
     """Return whether the items of another map will soon need the row of a finished task, and it is small."""
     is_followed = row.role is TaskRole.ITEM and row.fanout > 0 and row.state is TaskState.SUCCEEDED
-    return is_followed and len(row.spec.text) + len(row.output or "") <= _MAX_KEPT_ITEM_CHARS
+    return is_followed and len(row.spec.text) + len(row.output or "") <= _MAX_CACHED_ITEM_CHARS

@@ -98,12 +98,12 @@ def build_full_query(
 def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> list[PendingQuery]:
     """Return the queries for the jobs whose trace ID is that of an unexpired result, and make room for the answers.
 
-    The jobs must be alike, as the items of one map are. Of those with an equal trace only two ask, which is enough for
+    The jobs must be alike, as the items of one map are. Two queries for each trace are enough for
     `SourceVersions` to know that its files are shared.
     """
     results = tick.tx.events.get_traced_results([trace_id for _, trace_id in tasks])
     queries = []
-    asking = defaultdict[str | None, list[Precheck]](list)
+    queried = defaultdict[str | None, list[Precheck]](list)
     for task, trace_id in tasks:
         result = results.get(trace_id)
         if result is None:
@@ -112,10 +112,10 @@ def list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> l
             continue
         precheck = Precheck(trace_id, result, is_traced=True)
         tick.state.runs.prechecks.setdefault(task.row.run, {})[task.row.n] = precheck
-        if len(asking[result.trace]) == _QUERIES_PER_TRACE:
-            asking[result.trace][-1].sharers.append(precheck)
+        if len(queried[result.trace]) == _QUERIES_PER_TRACE:
+            queried[result.trace][-1].sharers.append(precheck)
             continue
-        asking[result.trace].append(precheck)
+        queried[result.trace].append(precheck)
         fields: dict[str, Json] = {"kind": "trace", "trace": result.trace}
         queries.append(_build_query(task.row, task.spec["template"], result, fields))
     return queries
