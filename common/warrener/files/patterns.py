@@ -164,9 +164,19 @@ def glob_paths(directory: Path, pattern: str) -> list[Path]:
     return sorted(directory.glob(re.sub(r"\*+", "*", pattern.replace("[", "[[]").replace("?", "[?]"))))
 
 
-def match_source_paths(directory: Path, pattern: str, results_dir: str = DEFAULT_RESULTS_DIR) -> list[str]:
+def match_source_paths(
+    directory: Path, pattern: str, results_dir: str = DEFAULT_RESULTS_DIR, *, with_dangling: bool = False
+) -> list[str]:
     """Return the existing paths that match a pattern, following symlinks. A relative one is relative to `directory`."""
-    return sorted(iter_source_paths(directory, pattern, results_dir), key=lambda path: path.split("/"))
+    found = iter_source_paths(directory, pattern, results_dir, with_dangling=with_dangling)
+    return sorted(found, key=lambda path: path.split("/"))
+
+
+def describe_dangling_match(path: str, pattern: str) -> str:
+    """Return the error for a link whose target is missing. Leaving it out would silently change the results."""
+    return (
+        f"{path} matches {pattern}, but is a link whose target does not exist; restore the target, or delete the link"
+    )
 
 
 def iter_source_paths(

@@ -282,7 +282,7 @@ def list_needed_sources(
         raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
     for entry in sorted(entries):
         path = normalize_path(entry.path)
-        if entry.kind == "link" or path in ("", "."):
+        if (entry.kind == "link" and entry.source) or path in ("", "."):
             continue  # The link is to a virtual environment, which is of no use elsewhere.
         if not is_inner_path(path):
             advice = "use a path inside it without `..`, which may be a symbolic link"

@@ -30,7 +30,13 @@ from warrener.core.shell_and_paths import is_external_path, is_url, normalize_pa
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_user_table
-from warrener.files.patterns import is_selected, iter_matching_parents, iter_source_paths, skips
+from warrener.files.patterns import (
+    describe_dangling_match,
+    is_selected,
+    iter_matching_parents,
+    iter_source_paths,
+    skips,
+)
 from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.files.workspace import format_names
 from warrener.formats.json_utils import Json
@@ -319,8 +325,7 @@ def list_glob_items(
     for path in sorted(examined):
         reader.resolve(whole_path := path if path[0] == "/" else f"{base}/{path}")
         if path in items and path not in provided and reader.find(whole_path) is None:
-            message = f"{path} matches {spec.pattern}, but is a link whose target does not exist"
-            raise TaskFailedError(FailureCause.ERROR, f"{message}; restore the target, or delete the link")
+            raise TaskFailedError(FailureCause.ERROR, describe_dangling_match(path, spec.pattern))
     hint = suggest_path(base, fixed) if base and fixed and not items and not uploaded else ""
     return _validate_matches(spec, items, f"in {' or in '.join(places) or 'the uploaded files'}{hint}")
 

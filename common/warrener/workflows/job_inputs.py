@@ -57,6 +57,7 @@ from warrener.files.manifest import (
 from warrener.files.patterns import (
     PathPatterns,
     descend,
+    describe_dangling_match,
     is_recursive,
     is_selected,
     iter_parents,
@@ -108,6 +109,7 @@ _IGNORED_NAMES = _STATE_NAMES | {".git", "__pycache__"}
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".R", ".r", ".Rmd", ".pl", ".jl", ".awk")
 _VALUES_DIR = ".values"
+_MISSING_TARGET = "the target of this link does not exist"
 _NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"
 _MAX_SUGGESTIONS = 2_000
 _MAX_NAMED_PATHS = 10
@@ -186,12 +188,12 @@ class SourceReader:
         """Answer a question about a path, which may be relative to `directory`.
 
         - `type`: whether it is a `file`, a `directory` or something `other`. The answer is empty if it does not exist.
-        - `glob`: the paths that match it.
+        - `glob`: the paths that match it, with the links whose targets do not exist.
         - `companions`: see `list_companions` and `list_wal`.
         - `script`: the modules and the existing files that a script uses. `name` is a `ScriptRequest` as JSON.
         """
         if kind == "glob":
-            return match_source_paths(directory, name)
+            return match_source_paths(directory, name, with_dangling=True)
         if kind == "companions":
             found = self.find(_join(directory, name))
             logs = self.list_wal(Entry(name, "file", source=found[0])) if found else ()
@@ -267,7 +269,8 @@ class SourceReader:
         """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
 
         `root` is a directory of Warrener that has the path, and may be read although `access` does not allow that.
-        Only with `is_whole` does a directory include `.git` and `__pycache__`.
+        Only with `is_whole` does a directory include `.git`, `__pycache__` and the links whose targets do not exist.
+        These stay such links, so that a job which opens one fails as it would in a shell.
 
         Raises:
             TaskFailedError: If a path is not allowed.
@@ -288,9 +291,13 @@ class SourceReader:
                     child = f"{path.rstrip('/')}/{base}"
                     real_path = os.path.realpath(child) if os.path.islink(child) else child
                     is_own = root is not None and f"{real_path}/".startswith(f"{root}/")
-                    if (is_own or not self.access.is_forbidden(real_path)) and (status := _stat_if_exists(real_path)):
+                    if not is_own and self.access.is_forbidden(real_path):
+                        continue
+                    if status := _stat_if_exists(real_path):
                         allowed = child if real_path == child else self.access.check(child, real_path)
                         pending.append((f"{name}/{base}", allowed, status, (*ancestors, path)))
+                    elif is_whole and real_path != child:
+                        yield Entry(f"{name}/{base}", "link", target=_MISSING_TARGET)
 
     def add_digest(self, entry: Entry, *, is_fast: bool = False) -> Entry:
         """Return a source file with its digest. With `is_fast`, that of a large file comes from its size and time."""
@@ -357,10 +364,12 @@ class SourceReader:
             found.update((entry.path, entry) for entry in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
         for name in (*inputs.declared, *filter(self._is_readable_file, map(posixpath.expanduser, inputs.named))):
             self.access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
-            if not (matches := match_source_paths(Path("/"), name)):
+            if not (matches := match_source_paths(Path("/"), name, with_dangling="*" in name)):
                 hint = suggest_path(Path("/"), name)
                 raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
             for match in matches:
+                if self.find(match) is None:
+                    raise TaskFailedError(FailureCause.ERROR, describe_dangling_match(match, name))
                 found.update((entry.path, entry) for entry in self.list_entries(match, Path(match), is_whole=True))
         for entry in _list_single_files(found):
             found.update((log.path, log) for log in self.list_wal(entry))
@@ -627,7 +636,8 @@ class InputResolver:
         if self._directory is None or not is_recursive(name):
             return [*dict.fromkeys((*uploaded, *self._probe("glob", name)))]
         self._is_traceable = False  # A probe does not know where the workflow publishes.
-        return [*dict.fromkeys((*uploaded, *match_source_paths(self._directory, name, self._spec.results_dir)))]
+        sources = match_source_paths(self._directory, name, self._spec.results_dir, with_dangling=True)
+        return [*dict.fromkeys((*uploaded, *sources))]
 
     def _is_source(self, name: str) -> bool:
         return bool(self._probe("type", name))
@@ -640,6 +650,8 @@ class InputResolver:
         if self._directory is not None and self._is_source(match):
             self._is_traceable &= "file" in self._probe("type", match)
             entries += self._reader.list_entries(match, _join(self._directory, match), is_whole=True)
+        elif not (entries or match in self._upstream_outputs or match in self._found or match in self._written):
+            raise TaskFailedError(FailureCause.ERROR, describe_dangling_match(match, pattern))
         for entry in entries:
             if self._upstream.is_replaced(entry.path):
                 continue

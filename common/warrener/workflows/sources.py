@@ -120,7 +120,7 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
                 patterns.update(word.text for word in iter_mentioned_paths(job.spec) if not word.is_fragment)
         patterns.update(run.iter_open_paths(job) if is_open else ())
     for pattern in (one for one in patterns if not one.startswith("/") or one.startswith(f"{directory}/")):
-        matches = match_source_paths(directory, pattern, results_dir)
+        matches = match_source_paths(directory, pattern, results_dir, with_dangling="*" in pattern)
         files = (match for match in matches if (directory / match).is_file())
         for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
             found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name, is_whole=True))

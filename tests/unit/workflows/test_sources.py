@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
-from warrener.files.base import UploadedFiles
+from warrener.files.base import AbsoluteInputs, UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import UPLOAD_STORE, Entry, FileView, Manifest
 from warrener.model.task_kinds import PUBLISH_TASK_NAME
@@ -241,6 +241,32 @@ def test_glob_does_not_leave_out_a_link_whose_target_is_missing(project: Path, p
     (project / link).symlink_to("/unmounted/sample.fq")
     with pytest.raises(TaskFailedError, match=f"{link} matches .* is a link whose target does not exist"):
         list_glob_items(glob, None, LocalAccess(trusts_workflows=True))
+
+
+@pytest.mark.parametrize("job", [
+    {"inputs": "data/*.fq", "shell": "true"}, {"inputs": "**/*.fq", "shell": "true"}, {"shell": "cat data/*.fq"},
+])  # fmt: skip
+def test_pattern_of_a_job_does_not_leave_out_a_link_whose_target_is_missing(project: Path, job: dict[str, Any]) -> None:
+    (project / "data/C.fq").symlink_to("/unmounted/sample.fq")
+    with pytest.raises(TaskFailedError, match=r"data/C\.fq matches .* is a link whose target does not exist"):
+        list_sources(project, {"job": job})
+
+
+def test_absolute_pattern_does_not_leave_out_a_link_whose_target_is_missing(project: Path) -> None:
+    (project / "data/C.fq").symlink_to("/unmounted/sample.fq")
+    inputs = AbsoluteInputs([f"{project}/data/*.fq"], [], is_fast=False, used=[])
+    with pytest.raises(TaskFailedError, match=r"data/C\.fq matches .* is a link whose target does not exist"):
+        SourceReader(LocalAccess(trusts_workflows=True), None).list_absolute(inputs, "this host")
+
+
+def test_directory_keeps_a_link_whose_target_is_missing(project: Path) -> None:
+    (project / "data/C.fq").symlink_to("/unmounted/sample.fq")
+    entries = SourceReader(LocalAccess(trusts_workflows=True), None).list_entries(
+        "data", project / "data", is_whole=True
+    )
+    assert {entry.path: entry.kind for entry in entries} == {
+        "data": "directory", "data/A.fq": "file", "data/B.fq": "file", "data/C.fq": "link",
+    }  # fmt: skip
 
 
 def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(project: Path) -> None:
