@@ -67,6 +67,8 @@ _OUTPUT_POLL_S = 0.25
 _VALUE_RENEWAL_S = 5.0
 """How often the values of waiting calls are renewed. A cleanup spares those of the last ten seconds."""
 _REMOTE_PARALLELISM = 100
+_LOOK_AHEAD_S = 0.3
+"""Without `max_workers`, as many calls may wait as have ended in this time, so short ones form lists."""
 _CRASH_CAUSES = (FailureCause.EXIT, FailureCause.OOM, FailureCause.LOST, FailureCause.ERROR)
 
 log = logging.getLogger("warrener.executor")
@@ -202,6 +204,8 @@ class ExecutorRun:
         """The names of those that have not ended on the server."""
         self._attempts: dict[str, int] = {}
         """The attempt of each of those that a worker is executing."""
+        self._end_times_s = deque[float](maxlen=_REMOTE_PARALLELISM)
+        """When the latest calls have succeeded."""
         self._is_shut_down = False
         self._abort_result: RunResult | None = None
         """How the run is to end without waiting for its calls."""
@@ -290,13 +294,18 @@ class ExecutorRun:
     def _start_calls(self) -> None:
         """Send as many pending calls as can start. Without `max_workers`, only the waiting ones are limited."""
         with self._lock:
-            executing = 0 if self._max_workers else len(self._sent.intersection(self._attempts))
-            while self._pending and len(self._sent) - executing < self.parallelism and self._abort_result is None:
+            limit = self._max_workers or len(self._sent.intersection(self._attempts)) + self._count_waiting_places()
+            while self._pending and len(self._sent) < limit and self._abort_result is None:
                 _, call = self._pending.popitem(last=False)
                 if call.future.set_running_or_notify_cancel():
                     self._active[call.name] = call
                     self._sent.add(call.name)
                     self._queue_for_sender(call)
+
+    def _count_waiting_places(self) -> int:
+        while self._end_times_s and self._end_times_s[0] < time.monotonic() - _LOOK_AHEAD_S:
+            self._end_times_s.popleft()
+        return max(self.parallelism, len(self._end_times_s))
 
     def _queue_for_sender(self, call: _Call) -> None:
         with self._lock:
@@ -461,6 +470,7 @@ class ExecutorRun:
         if not isinstance(end, str) and end.state is TaskState.SUCCEEDED:
             with self._lock:  # A failure keeps its place until it is collected, because it may break the executor.
                 self._sent.discard(call.name)
+                self._end_times_s.append(time.monotonic())
         self._to_collect.put(partial(self._collect, run.id, call, end, run.results.pop(call.name, None)))
 
     # ── The collector ──
