@@ -20,6 +20,7 @@ from warrener_services.cli.formatting.terminal import (
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption, open_client
 
 if TYPE_CHECKING:
+    from warrener.api.runs import RunDetailView
     from warrener.api.schedules import BackfillResponse
     from warrener.client.sync_client import Client
 
@@ -33,6 +34,7 @@ Dates are in the schedule's time zone. The runs start oldest first, and share a 
 `warrener cancel --tag`. The exit code is 1 unless all runs in the range have succeeded, including earlier ones. \
 Ctrl-C only stops watching, and the same command watches again.
 """
+_QUICK_RUN_S = 0.5
 _MAX_LISTED_RUNS = 10
 
 backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG)
@@ -162,9 +164,8 @@ def _watch_runs(client: Client, backfill: BackfillResponse, *, is_quiet: bool) -
     unsuccessful = 0
     try:
         for done, run in enumerate(backfill.runs, start=1):
-            if not is_quiet:
-                _show_run(client, run)
-            if client.get_run(run).wait().state != "succeeded":
+            status = client.get_run(run).wait() if is_quiet else _show_run(client, run)
+            if status.state != "succeeded":
                 unsuccessful += 1
             failures = f", {unsuccessful:,} not successful" if unsuccessful else ""
             if not is_quiet:
@@ -175,16 +176,19 @@ def _watch_runs(client: Client, backfill: BackfillResponse, *, is_quiet: bool) -
     return unsuccessful
 
 
-def _show_run(client: Client, run: str) -> None:
-    """Show a run's progress until it ends, and then its result."""
+def _show_run(client: Client, run: str) -> RunDetailView:
+    """Show a run's progress until it ends, and then its result. A quick run shows only its result."""
     from warrener.formats.timezones import format_timestamp
     from warrener.local.run_progress.follower import RunFollower
     from warrener.local.run_summary import summarize_run
     from warrener_services.cli.formatting.live_view import display_progress
 
-    status = client.get_status(run, max_tasks=0)
+    is_quick = client.has_finished(run, wait_s=_QUICK_RUN_S)
+    status = client.get_status(run, max_tasks=None if is_quick else 0)
     print_line(f"Watching run {run} for {format_timestamp(status.logical_time or status.accepted_at)}.")
-    with display_progress("Ctrl-C stops watching; the runs continue") as show:
-        RunFollower(client, show, show_output=False).follow(run)
-    summary = summarize_run(client, run)
+    if not is_quick:
+        with display_progress("Ctrl-C stops watching; the runs continue") as show:
+            RunFollower(client, show, show_output=False).follow(run)
+    summary = summarize_run(client, run, last_status=status if is_quick else None)
     print_line("\n".join([*(summary.failure.format_lines() if summary.failure else ()), summary.format_headline()]))
+    return summary.run

@@ -54,6 +54,7 @@ from warrener_services.scheduler.tick.tick import Tick
 SUPERSEDED = "superseded"
 _MAX_READ_PER_KEY = 1_100
 """The maximum number of runs read for one concurrency key. It exceeds the largest allowed `concurrency.max`."""
+_FIRST_READ_PER_KEY = 8
 _PAGE_SIZE = 100
 """The number of waiting runs checked at a time, both per origin and per periodic check."""
 _MAX_HOLDERS_CHECKED = 10
@@ -299,7 +300,9 @@ def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
 def _admit_by_key(tick: Tick, key: str) -> None:
     """Admit the runs with a `concurrency` key, and apply `when_full` to the new runs that do not fit."""
     tick.runs.decided_keys.add(key)
-    runs = _list_runs_with_key(tick, key)
+    runs = _list_runs_with_key(tick, key, _FIRST_READ_PER_KEY)
+    if len(runs) >= _FIRST_READ_PER_KEY and not _is_head_of_queue_enough(tick, runs):
+        runs = _list_runs_with_key(tick, key, _MAX_READ_PER_KEY)
     holders = [run.id for run in runs if run.blocked is False]
     for run in _choose_admitted(
         tick, holders, (run for run in runs if run.blocked is not False), lambda other: other.max_runs
@@ -321,9 +324,21 @@ def _admit_by_key(tick: Tick, key: str) -> None:
         waiting.append(run)
 
 
-def _list_runs_with_key(tick: Tick, key: str) -> list[RunRow]:
+def _is_head_of_queue_enough(tick: Tick, runs: Sequence[RunRow]) -> bool:
+    """Return whether the first runs with a key decide who is admitted, so that a long backfill need not be read.
+
+    A new run may replace any waiting one, and a holder that only waits may await any of them.
+    """
+    holders = [run.id for run in runs if run.blocked is False]
+    if len(holders) >= _FIRST_READ_PER_KEY or any(run.blocked is None for run in runs):
+        return False
+    has_few_slots = all(run.max_runs is not None and run.max_runs <= _FIRST_READ_PER_KEY for run in runs)
+    return has_few_slots and not _AwaitingRunFinder(tick, holders).idle
+
+
+def _list_runs_with_key(tick: Tick, key: str, limit: int) -> list[RunRow]:
     """Return the oldest runs that hold or need a concurrency key, in order, including this tick's changes."""
-    stored = tick.tx.runs.list_by_concurrency_key(key, _MAX_READ_PER_KEY + len(tick.runs.ended))
+    stored = tick.tx.runs.list_by_concurrency_key(key, limit + len(tick.runs.ended))
     known = {run.id: run for run in (*map(tick.runs.get_current, stored), *tick.runs.changed.values())}
     runs = (run for run in known.values() if run.concurrency == key and not run.is_finished)
     return sorted((run for run in runs if run.not_before is None and run.waits_for is None), key=_by_arrival)
