@@ -28,7 +28,7 @@ driver says which of them follow a call that has run again.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -193,6 +193,34 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
         return True  # The task reports the error in its templates when it starts.
     _resolve_failure_alert(tick, history)
     return True
+
+
+def select_plain_items(tick: Tick, rows: Sequence[TaskRow]) -> dict[int, CacheHit | None]:
+    """Return those of some future items of a cached map for which the chain adds nothing to the cache.
+
+    Such an item has no predecessor, or one that has simply succeeded. The result has the hit that it would take over.
+    """
+    run = tick.runs.read(rows[0].run)
+    map_task = tick.tasks.find(run.id, rows[0].parent)
+    if run.rerun_mode is not None or map_task is None or map_task.policy.approve is not None:
+        return {}
+    for earlier_run, numbers, _ in _list_earlier_runs(tick, run):  # Read the earlier rows together.
+        tick.tasks.find_all(earlier_run.id, (numbers[row.name] for row in rows if row.name in numbers))
+    plain: dict[int, CacheHit | None] = {}
+    for row in rows:
+        history = _find_history(tick, row)
+        if history is None or history.selected_by is not None or any(other.has_failed for other in history.rows):
+            continue
+        earlier = history.predecessor
+        if earlier is None:
+            plain[row.n] = None
+        elif _has_simply_succeeded(earlier) and pin_like_run(tick, row, tick.runs.read(earlier.run)):
+            plain[row.n] = _build_hit(earlier)
+    return plain
+
+
+def _has_simply_succeeded(row: TaskRow) -> bool:
+    return row.state is TaskState.SUCCEEDED and not row.flags & (TaskFlag.OVERRIDDEN | TaskFlag.TEMPORARY_DELETED)
 
 
 def inherit_start_gate(tick: Tick, row: TaskRow) -> bool:
@@ -685,8 +713,8 @@ def _has_worked(row: TaskRow, *, has_items: bool) -> bool:
 
 
 def _list_item_numbers(tick: Tick, ref: TaskRef) -> range:
-    items = tick.maps.get_changed(ref) or tick.tx.maps.load([ref]).get(ref)
-    return range(0) if items is None or not items.size else range(items.first, items.first + items.created)
+    items = tick.maps.get_row(ref)
+    return range(0) if items is None else range(items.first, items.first + items.created)
 
 
 def _get_result(tick: Tick, row: TaskRow) -> DependencyResult:

@@ -473,7 +473,7 @@ def _precheck(
     tick: Tick, active_map: ActiveMap, template: MapItemTemplate, items: Sequence[tuple[MapItem, _UpstreamItems]]
 ) -> None:
     """Ask whether the next items of a cached map are unchanged, if their dependencies have already succeeded."""
-    if not template.is_cached or tick.runs.read(template.task.run).continues is not None:
+    if not template.is_cached:
         active_map.precheck_count = active_map.row.size
         return
     active_map.precheck_count = active_map.row.created + len(items)

@@ -21,7 +21,7 @@ from warrener.messages.submissions import SubmissionResult
 from warrener.model.ids import RunId, TaskRef
 from warrener.model.site_location import SiteLocation
 from warrener.scheduling.placement.costs import AttributeValue
-from warrener.scheduling.wait_state import ExaminedInputs
+from warrener.scheduling.wait_state import CacheHit, ExaminedInputs
 from warrener_services.control_plane.cache.cache_keys import WorkKey
 from warrener_services.control_plane.configuration.quotas import RunQuotaTracker
 from warrener_services.control_plane.db.base import Transaction
@@ -129,6 +129,7 @@ class Precheck:
         inputs: The answer, once it has come.
         sharers: The prechecks of other jobs with an equal trace, which get the same answer.
         item: The job, if it is an item that `reuse_items` may add.
+        inherited: What that item takes over from its predecessor in a linked run. It stands for the same result.
     """
 
     trace_id: str
@@ -137,6 +138,7 @@ class Precheck:
     inputs: ExaminedInputs | None = None
     sharers: list[Precheck] = field(default_factory=list)
     item: FutureItem | None = None
+    inherited: CacheHit | None = None
 
     @property
     def holds(self) -> bool:

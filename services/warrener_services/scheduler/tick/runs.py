@@ -65,6 +65,7 @@ class TickRuns:
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
         self._keys: dict[RunIdempotencyKey, RunRow | None] = {}
         """The run keys that were looked up, each with its run, or None if it has none."""
+        self._loaded: dict[RunId, RunRow] = {}
 
     def __getitem__(self, run: RunId) -> RunRow:
         """Return a run that this tick has already added or fetched."""
@@ -105,7 +106,10 @@ class TickRuns:
 
     def read(self, run: RunId) -> RunRow:
         """Return a run that is known to exist. The caller must not change it."""
-        return self._find_in_memory(run) or self._tx.runs.load({run})[run]
+        found = self._find_in_memory(run) or self._loaded.get(run)
+        if found is None:
+            found = self._loaded[run] = self._tx.runs.load({run})[run]
+        return found
 
     def _find_in_memory(self, run: RunId) -> RunRow | None:
         return self.changed.get(run) or self.new.get(run) or self._state.runs.cached.get(run)

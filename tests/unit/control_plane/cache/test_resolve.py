@@ -159,6 +159,43 @@ def test_items_reused_together_get_the_rows_that_they_would_get_one_by_one(tmp_p
         assert run_history(tmp_path / "b") == together
 
 
+@pytest.mark.parametrize("seed", range(case_count(3)))
+def test_items_of_a_rerun_get_the_same_rows_together_as_one_by_one(tmp_path: Path, seed: int) -> None:
+    tasks = {
+        "first": step("one/{{ item }}", "in{{ item }}", for_each=[*range(8)]),
+        "second": step("two/{{ item }}", "one/{{ item }}"),
+    }
+
+    def run_history(directory: Path) -> list[Any]:
+        directory.mkdir()
+        harness, rng, found = CacheHarness(directory), Random(seed), []
+        for n in range(8):
+            harness.write(f"in{n}", "0")
+        harness.run(tasks)
+        for version, selected in enumerate([[], [f"first[{rng.randrange(8)}]"], [], []], start=1):
+            harness.write(f"in{rng.randrange(8)}", str(version))
+            harness.last_run = harness.rerun(harness.last_run, *selected)
+            ran = harness.finish()
+            views = harness.list_views(harness.last_run)
+            found.append((ran, {name: (view.state, (view.message or "")[:6]) for name, view in views.items()}))
+        return found
+
+    together = run_history(tmp_path / "a")
+    with patch("warrener_services.scheduler.lifecycle.maps.precheck_items"):
+        assert run_history(tmp_path / "b") == together
+
+
+def test_unchanged_items_of_a_rerun_share_their_questions(harness: CacheHarness) -> None:
+    harness.write("other", "1")
+    harness.run({**build_maps(30), "last": step("out", "other")})
+    before = len(harness.dispatches)
+    harness.write("other", "2")
+    harness.last_run = harness.rerun(harness.last_run)
+    harness.finish()
+    requests = (dispatch.body.get(FILES_FIELD, {}) for dispatch in harness.dispatches[before:])
+    assert sum(len(request.get("queries", ())) for request in requests) < 10
+
+
 def test_job_whose_inputs_are_unchanged_after_all_is_not_started(harness: CacheHarness) -> None:
     tasks = {"split": step("changing", "f0", outputs=["changing", "same"]), "use": step("out", "same")}
     harness.fixed_outputs["same"] = "constant"

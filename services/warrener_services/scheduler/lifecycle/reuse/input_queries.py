@@ -54,6 +54,7 @@ def request_input_digests(
     """
     if (layers := provide_layers(tick, row)) is None:
         return
+    tick.state.runs.prechecks.get(row.run, {}).pop(row.n, None)  # It would receive the answer instead of the job.
     query = build_full_query(row, job, layers, expected)
     if changed_since is not None:
         query.fields["kind"] = "change"

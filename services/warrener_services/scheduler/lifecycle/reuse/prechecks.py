@@ -15,6 +15,7 @@ from warrener.model.ids import RunId, TaskRef
 from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import TaskState
 from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.unresolved_spec import evaluate_when
 from warrener_services.control_plane.cache.cache_keys import may_have_trace
 from warrener_services.control_plane.cache.resolve import resolve
@@ -23,6 +24,7 @@ from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.files.layers import list_layers
+from warrener_services.scheduler.lifecycle.linked_runs import select_plain_items
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     compute_task_trace_id,
@@ -41,6 +43,7 @@ from warrener_services.scheduler.lifecycle.reuse.input_queries import (
     split_queries,
 )
 from warrener_services.scheduler.lifecycle.reuse.results import find_traced_result, use_result
+from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.state.runs import FutureItem, Precheck
 from warrener_services.scheduler.tick.tasks import PendingQuery
@@ -123,6 +126,11 @@ def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[FutureItem
     """Ask whether the traces of some items hold. Their map must wait while it has `awaited_helpers`."""
     tasks: list[tuple[CachedTask, str]] = []
     by_number: dict[int, FutureItem] = {}
+    inherited: dict[int, CacheHit | None] = {}
+    if tick.runs.read(active_map.row.run).continues is not None:
+        items = [item for item in items if "produces" not in item.spec["data"]]
+        inherited = select_plain_items(tick, [item.row for item in items]) if items else {}
+        items = [item for item in items if item.row.n in inherited]
     for item in items:
         row, spec, _ = by_number[item.row.n] = item
         with suppress(TaskFailedError):  # The item reports the error when it starts.
@@ -140,7 +148,10 @@ def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[FutureItem
         tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
     prechecks = tick.state.runs.prechecks.get(active_map.row.run, {})
     for n in by_number.keys() & prechecks.keys():
-        prechecks[n].item = by_number[n]
+        precheck = prechecks[n]
+        precheck.inherited = inherited.get(n)
+        if precheck.inherited is None or precheck.inherited.ticket == precheck.result.ticket:
+            precheck.item = by_number[n]
 
 
 def preload_prechecks(tick: Tick, run: RunId, numbers: Iterable[int]) -> None:
@@ -171,7 +182,10 @@ def reuse_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
         counts.created += 1
         tick.tasks.insert(row)
         tick.changes.tasks.new_needs += edges
-        use_result(tick, task, result)
+        if precheck.inherited is None:
+            use_result(tick, task, result)
+        else:
+            succeed_from_cache(tick, row, precheck.inherited, is_announced=True)
     return counts.first + counts.created - first
 
 
