@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
+    from warrener.client.eager_calls import eager
     from warrener.client.sync_client import Client
     from warrener.core.errors import (
         ChoiceRequiredError,
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
         UnavailableError,
         WarrenerError,
     )
+    from warrener.sdk.call_hooks import CallInfo, SoftTimeoutError, around_calls
     from warrener.sdk.decorators import shell, task, workflow
     from warrener.sdk.executor import Executor
     from warrener.sdk.futures import (
@@ -65,6 +67,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AsyncClient",
+    "CallInfo",
     "CancelledError",
     "ChoiceRequiredError",
     "Client",
@@ -83,14 +86,17 @@ __all__ = [
     "NotificationWarning",
     "OverloadedError",
     "RunRequest",
+    "SoftTimeoutError",
     "TargetDownError",
     "TaskFailedError",
     "UnauthenticatedError",
     "UnavailableError",
     "WarrenerError",
     "approve",
+    "around_calls",
     "as_completed",
     "current_run",
+    "eager",
     "last_progress",
     "now",
     "progress",
@@ -108,7 +114,9 @@ _EXPORT_MODULES = {
     "Client": "warrener.client.sync_client",
     "Executor": "warrener.sdk.executor",
     "RunRequest": "warrener.api.runs",
+    "eager": "warrener.client.eager_calls",
     "run_snakefile": "warrener.sdk.snakefile.controller",
+    **dict.fromkeys(("CallInfo", "SoftTimeoutError", "around_calls"), "warrener.sdk.call_hooks"),
     **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),
     **dict.fromkeys(
         ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait", "wait_for"),

@@ -1929,7 +1929,7 @@ components:
         retried_causes:
           items:
             $ref: '#/components/schemas/FailureCause'
-          maxItems: 16
+          maxItems: 17
           title: Retried Causes
           type: array
         token:
@@ -1939,6 +1939,13 @@ components:
           - type: 'null'
           default: null
           title: Token
+        run_signature:
+          anyOf:
+          - pattern: ^[0-9a-f]{32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Run Signature
         is_confined:
           default: false
           title: Is Confined
@@ -2273,6 +2280,7 @@ components:
       - target_down
       - poison
       - rejected
+      - unknown_function
       - cancelled
       - expired
       title: FailureCause

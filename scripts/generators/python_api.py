@@ -27,6 +27,7 @@ _SECTIONS = {
         "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress", "run_snakefile",
     ),
     "Clients": ("Client", "client.sync_client.Run", "client.sync_client.Call", "RunRequest", "AsyncClient"),
+    "Calls on workers": ("around_calls", "CallInfo", "eager"),
     "Running functions elsewhere": ("Executor",),
 }  # fmt: skip
 """The names of each section, relative to `warrener`. Those with a dot are types that exported names use."""
@@ -34,9 +35,10 @@ _SECTIONS = {
 _METHODS = {
     "AsyncClient": (),  # Its methods are those of `Client`.
     "RunRequest": (),
+    "CallInfo": (),
     "shell": ("__call__", "submit", "map", "submit_map", "options"),
-    "sdk.decorators.TaskFunction": ("submit", "map", "submit_map", "delay", "options"),
-    "sdk.decorators.WorkflowFunction": ("run", "options"),
+    "sdk.decorators.TaskFunction": ("submit", "map", "submit_map", "delay", "delay_on_commit", "options"),
+    "sdk.decorators.WorkflowFunction": ("run", "delay", "delay_on_commit", "options"),
 }
 """The methods to show, for the classes that do not show all of their public ones."""
 _MAX_SIGNATURE_LENGTH = 100

@@ -28,7 +28,7 @@ from typing import Any
 
 from warrener.api.runs import MAX_BULK_RUNS, RunResult, SubmittedRun
 from warrener.client import requests, responses
-from warrener.client.endpoints.calls import CallApi, read_call_value
+from warrener.client.endpoints.calls import CallApi, read_call_value, warn_of_lowered_priority
 from warrener.client.remote_function import PreparedCall, RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
@@ -209,6 +209,7 @@ class FunctionCallManager:
                     raise
             else:
                 self.has_connected = True
+                warn_of_lowered_priority(run)
                 return run
 
     # Results

@@ -22,6 +22,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.formats.redaction import redact_secrets
 from warrener.model.ids import is_project_name, sanitize_name
 from warrener.model.users import PROJECT_HEADER
+from warrener.sdk.task_run import find_call_token
 
 if TYPE_CHECKING:
     from warrener.client.remote.session import RemoteServerSession
@@ -80,9 +81,13 @@ class GatewayAddress:
         return quote(urlsplit(self.base_url).path, safe="/%@:+,=")
 
     def build_headers(self, body: object) -> dict[str, str]:
-        """Return the headers of a request with a JSON body. A login in the URL takes the place of the token."""
+        """Return the headers of a request with a JSON body. A login in the URL takes the place of the token.
+
+        Without either, a call on a worker uses its own token, except on a Unix socket, which needs none.
+        """
+        token = self.token or ("" if self.socket else find_call_token())
         headers = {
-            "Authorization": build_basic_login(urlsplit(self.base_url)) or (self.token and f"Bearer {self.token}"),
+            "Authorization": build_basic_login(urlsplit(self.base_url)) or (token and f"Bearer {token}"),
             "Content-Type": "application/json" if body else "",
             "User-Agent": "warrener",
             PROJECT_HEADER: self.project,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.api.runs import RunResult
 from warrener.client import requests
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError
+from warrener.formats.durations import parse_duration
 from warrener.formats.json_utils import Json, dump_json
 from warrener.model.ids import sanitize_name
 from warrener.model.run_states import RunState
@@ -20,6 +21,7 @@ from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import POSITIONAL_ARGUMENT
 from warrener.sdk.introspection.signatures import bind_arguments, read_signature
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.values.database_rows import refuse_database_rows
 from warrener.sdk.values.secret_arguments import ArgumentSecrets
 from warrener.sdk.values.serialization import Encoder
 from warrener.sdk.workflow_function.task_fields import FieldBuilder
@@ -51,6 +53,10 @@ class PreparedCall(NamedTuple):
     upload: Upload | None = None
     state_key: str = ""
 
+    def starting_at(self, time: datetime) -> PreparedCall:
+        """Return this call with the earliest time at which it may start."""
+        return self._replace(run=f'{self.run[:-1]},"not_before":"{time.astimezone(UTC).isoformat()}"}}')
+
     def with_sealed_key(self, sealed: str) -> str:
         """Return the definition to submit, given the sealed form of `state_key`."""
         workflow = json.loads(self.function.definition)
@@ -75,7 +81,28 @@ def prepare_call(
     options = {name: value for name, value in (task or {}).items() if value is not None}
     fields = json.dumps(options, default=timedelta.total_seconds) if options else "{}"
     remote = _find_shared_function(function, once, fields) or RemoteFunction.create(function, values, once, fields)
-    return remote.prepare(given, key, is_inline=getattr(function, "has_inline_arguments", False))
+    call = remote.prepare(given, key, is_inline=is_dispatcher(function))
+    delay = None if isinstance(function, str) else function.settings.get("delay")
+    return call if delay is None else call.starting_at(_compute_start(delay))
+
+
+def _compute_start(delay: datetime | timedelta | float | str) -> datetime:
+    if isinstance(delay, datetime):
+        if delay.tzinfo is None:
+            raise ValueError(f"delay: {delay} has no time zone; give it one, or pass a duration")
+        return delay
+    try:
+        return datetime.now(UTC) + parse_duration(delay)
+    except ValueError as error:
+        raise ValueError(f"delay: {error}") from None
+
+
+def is_dispatcher(function: object) -> bool:
+    """Return whether a function stands for others, as the one that runs Django's Tasks does.
+
+    The option `name` says for which. Any process reads the arguments of its calls from the parameters of their runs.
+    """
+    return getattr(function, "is_dispatcher", False)
 
 
 def prepare_map(
@@ -176,13 +203,14 @@ class RemoteFunction:
             fields: dict[str, Any] = {"call": {"function": function, "has_json_result": True, "given_options": given}}
             task = None
         else:
-            fields = FieldBuilder(function.settings, values, id).build_call_fields(function.__name__)
+            settings = {**function.settings, "delay": None}  # It belongs to the run, so that calls share a definition.
+            fields = FieldBuilder(settings, values, id).build_call_fields(function.__name__)
             task = function.settings.get("name")
         name = fields["call"]["function"]
         task = task or name.rpartition(".")[2].strip("_") or "call"
         call = fields["call"] | {"args": _ARGUMENTS_TEMPLATE} | ({"once": True} if once else {})
         workflow = {
-            "workflow": sanitize_name(name, "call"),
+            "workflow": sanitize_name(f"{name.partition('.')[0]}.{task}" if is_dispatcher(function) else name, "call"),
             "params": {"args": {"type": "object"}},
             "tasks": {task: {**fields, "call": call, **options}},
         }
@@ -222,7 +250,7 @@ class RemoteFunction:
                 secrets.check_named(None, args)
                 return PreparedCall(self, _serialize_run(secrets.hide(args), key) if secrets.key else run)
         store = ConstantStore()
-        encoder = Encoder(store, secret_key=None, secrets=secrets)
+        encoder = Encoder(store, secret_key=None, secrets=secrets, reduce=refuse_database_rows)
         # The encoder's limit is approximate, and halved for bytes.
         nodes = {
             name: encoder.encode(value, 2 * max_bytes, name=f"the argument {name}", parameter=name)

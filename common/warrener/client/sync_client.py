@@ -19,11 +19,13 @@ thread and inside a running event loop, and Ctrl-C interrupts it like any other 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from datetime import timedelta
+from functools import cache, wraps
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from warrener.api.runs import RunCommandResponse, RunDetailView, SubmittedRun
 from warrener.client.blocking import BlockingWrapper, blocking, get_result
@@ -45,7 +47,15 @@ if TYPE_CHECKING:  # These modules are imported on first use, because most CLI c
     from warrener.client.remote_function import PreparedCall, WorkerFunction
 
 
-class Run(BlockingWrapper[AsyncRun]):
+if TYPE_CHECKING:
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", covariant=True, default=Any)
+else:
+    R_co = TypeVar("R_co", covariant=True)  # Python 3.11 has no defaults for type variables.
+
+
+class Run(BlockingWrapper[AsyncRun], Generic[R_co]):
     """A handle for a run that the gateway has accepted.
 
     Attributes:
@@ -77,7 +87,12 @@ class Run(BlockingWrapper[AsyncRun]):
 
     status = blocking(AsyncRun.status)
     wait = blocking(AsyncRun.wait)
-    result = blocking(AsyncRun.result)
+    if TYPE_CHECKING:
+
+        def result(self, timeout: timedelta | float | None = None) -> R_co: ...
+
+    else:
+        result = blocking(AsyncRun.result)
     outputs = blocking(AsyncRun.outputs)
     logs = blocking(AsyncRun.logs)
     cancel = blocking(AsyncRun.cancel)
@@ -101,11 +116,11 @@ class Run(BlockingWrapper[AsyncRun]):
                 yield get_result(anext(updates))
 
 
-class Call(BlockingWrapper[AsyncCall]):
+class Call(BlockingWrapper[AsyncCall], Generic[R_co]):
     """A handle for a stored call. It holds no connection, and the call continues without it.
 
     Attributes:
-        id: The ID of the call, which is also that of its run.
+        id: The ID of the call, which is also that of its run. After a rerun, the methods describe that.
         new: Whether this submission has stored the call. It is false if its key had been used before.
     """
 
@@ -118,8 +133,15 @@ class Call(BlockingWrapper[AsyncCall]):
         return f"Call({self.id!r})"
 
     state = blocking(AsyncCall.state)
+    status = blocking(AsyncCall.status)
+    progress = blocking(AsyncCall.progress)
     wait_reason = blocking(AsyncCall.wait_reason)
-    result = blocking(AsyncCall.result)
+    if TYPE_CHECKING:
+
+        def result(self, timeout: timedelta | float | None = None) -> R_co: ...
+
+    else:
+        result = blocking(AsyncCall.result)
     exception = blocking(AsyncCall.exception)
     logs = blocking(AsyncCall.logs)
     cancel = blocking(AsyncCall.cancel)
@@ -130,6 +152,12 @@ class _CombinedClientApi(CallApi[Run, Call], AdminApi, DatasetAndEventApi, Sched
 
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> Run:
         return Run(AsyncRun(self, self._connection, run, is_python=is_python))
+
+    @wraps(CallApi.get_call)
+    async def get_call(self, call: str) -> Call:
+        eager_calls = sys.modules.get("warrener.client.eager_calls")  # Only a program that makes calls imports it.
+        found: Call | None = eager_calls and eager_calls.find_eager_call(call)  # type: ignore[assignment]
+        return found or await super().get_call(call)
 
     def _create_call(self, call: AsyncCall) -> Call:
         return Call(call)
@@ -317,6 +345,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
     # Function calls
     submit_call = blocking(_CombinedClientApi.submit_call)
+    store_prepared_call = blocking(_CombinedClientApi.store_prepared_call)
     get_call = blocking(_CombinedClientApi.get_call)
 
     def call(self, function: WorkerFunction, /, *args: Any, **kwargs: Any) -> CallFuture:

@@ -17,6 +17,7 @@ from warrener.packaging.uploads import Upload
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import load_workflow, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.secret_params import find_driver
 from warrener.workflows.sources import find_missing_inputs
 from warrener.workflows.spec.params import ParamSpec
 from warrener.workflows.spec.value_types import ValueType
@@ -214,7 +215,8 @@ def load_python_workflow(
     if overrides.pop("code", None) and "directory" not in overrides:
         raise InvalidWorkflowError([f"{builder.locate(())}: the code of tasks is packaged automatically; omit --dir"])
     directory = caller.directory if caller and caller.directory else builder.directory
-    fields = built.definition if "directory" in overrides else set_directory(built.definition, directory)
+    has_directory = built.package is not None and "directory" not in overrides
+    fields = set_directory(built.definition, directory) if has_directory else built.definition
     definition = WorkflowDefinition.parse({**fields, **overrides}, locate=builder.locate)
     missing = [] if read_params is None else check_inputs(definition, built.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
@@ -243,6 +245,4 @@ def load_built_in_workflow(
 
 def has_driver(definition: Mapping[str, Json]) -> bool:
     """Return whether a definition is that of a Python workflow."""
-    return any(
-        isinstance(task, dict) and task.get("is_workflow_function") for task in definition.get("tasks", {}).values()
-    )
+    return find_driver(definition) is not None

@@ -736,6 +736,11 @@ class SchedulerSettings(CommonSettings):
 
     A longer timeout causes fewer duplicates, but delays a task whose dispatch was lost.
     """
+    release_wait: Duration = timedelta(minutes=10)
+    """How long a call waits for new code if its worker does not have the function. It fails afterwards.
+
+    A longer time allows slower deployments, but delays the error for a misspelled name.
+    """
     site_lost_after: PositiveDuration = timedelta(minutes=15)
     """How long all workers of a site may be unresponsive before `on_site_lost` applies.
 

@@ -245,6 +245,8 @@ class FailureCause(str, Enum):  # noqa: UP042 - workflow functions import this m
     POISON = "poison"  # Three worker instances died while running the task. It is not retried automatically.
     # The worker rejected the task, for example for an unknown function or a path outside its allowed directories.
     REJECTED = "rejected"
+    # The worker's code lacks the function. The call waits for a release, without using a retry, and is then rejected.
+    UNKNOWN_FUNCTION = "unknown_function"
     CANCELLED = "cancelled"  # The attempt was stopped on request.
     EXPIRED = "expired"  # The job was still queued at its target when the task's start timeout had passed.
 

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from warrener.api.runs import DryRunCall, DryRunView
 from warrener.client.workflow_files import LoadedWorkflow
+from warrener.core.errors import InvalidWorkflowError
 from warrener.formats.json_utils import Json
 from warrener.packaging.python_definitions import DefinitionBuilder
 from warrener.packaging.user_code import convert_user_error, get_code, locate_caller
@@ -193,6 +194,10 @@ def preview_calls(
         get_state: Returns the workflow's encoded state.
     """
     assert workflow.function is not None
+    if workflow.package is None:
+        raise InvalidWorkflowError(
+            ["a dry run cannot execute a workflow that has a worker; test it with warrener.eager()"]
+        )
     function = workflow.function
     arguments = DefinitionBuilder(workflow.function).to_arguments(workflow.params)
     server = _Server(predict, get_state, SimpleQueue())

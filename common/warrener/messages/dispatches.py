@@ -120,6 +120,8 @@ class Dispatch(AttemptScopedModel):
     retried_causes: list[FailureCause] = Field(default_factory=list, max_length=len(FailureCause))
     """The causes of an interrupted transfer after which the task is retried, so that its partial files are kept."""
     token: Token | None = None
+    run_signature: Token | None = None
+    """For a call, the secret part of its token for the gateway. See `warrener.model.call_tokens`."""
     is_confined: bool = False
     """Whether the worker's pool requires containers. See `warrener.workflows.spec.confinement`."""
     check_inputs: bool = False

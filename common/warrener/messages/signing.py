@@ -22,6 +22,7 @@ import os
 import secrets
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import TypeVar
 
@@ -90,6 +91,11 @@ class ClaimTokenKey:
     def secrets_key(self, pool: str = "") -> str:
         """Return a pool's key for secrets, or else the schedulers' private one. A restore keeps them."""
         return hmac.digest(self._secret, f"secrets\0{pool}".encode(), "sha256").hex()
+
+    @cached_property
+    def call_token_key(self) -> str:
+        """The key for `warrener.model.call_tokens`, which the gateways have too. A restore keeps it."""
+        return hmac.digest(self._secret, b"calls", "sha256").hex()
 
     def _derive(self, text: str) -> str:
         mac = self._base.copy()

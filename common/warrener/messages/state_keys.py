@@ -17,7 +17,7 @@ STATE_KEYS = "/state"
 
 def needs_keys(body: Mapping[str, Json]) -> bool:
     """Return whether a rendered spec is that of a Python function, or has encrypted variables or arguments."""
-    is_function = body.get("reference") or ("function" in body and "argv" in body)
+    is_function = body.get("reference") or body.get("is_workflow_function") or ("function" in body and "argv" in body)
     return bool(is_function or body.get("caller_env")) or has_secrets(body)
 
 

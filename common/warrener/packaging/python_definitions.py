@@ -47,7 +47,8 @@ from warrener.sdk.caller.random_streams import draw_seeds
 from warrener.sdk.caller.state import Baseline, Caller, ImportValues
 from warrener.sdk.conversion import describe_type, get_module_name
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.sdk.encoding import DEFAULT_PATH, STATE_ARGUMENT, TAG, VALUE, SerializationError
+from warrener.sdk.django_sites import list_site_modules
+from warrener.sdk.encoding import DEFAULT_PATH, STATE_ARGUMENT, TAG, VALUE, SerializationError, has_pickle
 from warrener.sdk.job_protocol import COMMAND_LINE_FILE
 from warrener.sdk.storage import ConstantStore, build_reference
 from warrener.sdk.values.parameter_types import get_main_type
@@ -78,13 +79,12 @@ from warrener.workflows.spec.params import (
     validate_layer,
 )
 
-_DRIVER_FIELDS = {
-    "is_workflow_function": True,
-    "target": LOCAL_TARGET,
+_TURN_FIELDS = {
     "cache": False,
     "expected_duration": 0.1,
     "retries": {"count": 3, "delay": 0, "on": ["exit"]},  # Its process may be killed in the middle of a turn.
 }
+_DRIVER_FIELDS = {"is_workflow_function": True, "target": LOCAL_TARGET, **_TURN_FIELDS}
 _PLACEHOLDER_OPTIONS = ("inputs", "outputs", "awaits", "produces", "limits", "cache", "needs")
 """The options that cannot be checked without the arguments of a call."""
 
@@ -140,7 +140,8 @@ class PythonDefinition:
     """The definition of a Python workflow, which has not been validated yet."""
 
     definition: dict[str, Json]
-    package: Upload
+    package: Upload | None
+    """Its code, unless a worker has imported that."""
     params: dict[str, Json]
     """The parameter values of the run, including the defaults."""
     work: Json = None
@@ -283,27 +284,6 @@ class DefinitionBuilder:
             values = resolve_params(declared, {name: as_replacement(value) for name, value in given.items()})
             self._convert_each(values, WorkflowParameter.from_json)
             params = to_exact_layer(declared, values)
-        state = RunState({}, frozenset(), None)
-        if caller is not None:
-            with self._locate_errors():
-                state = capture_run_state(self._workflow, constants, caller.imports_dir, caller.key)
-        directory = caller.directory if caller and caller.directory else self.directory
-        package = FunctionPackage(
-            self._workflow,
-            entry=self.file,
-            directory=directory,
-            imports=state.modules,
-            key=caller.key if caller else "",
-        )
-        software = self._read_software_files(package)
-        self._check_task_options(package, software)
-        with self._locate_errors():
-            header = self._build_header()
-            triggers = drop_empty({"schedule": self._build_schedule(), "on": self._build_dataset_trigger()})
-            options = self._get_driver_options(is_remote=is_remote)
-            if package.requests_gpus() or any(one.get("gpus") is not None for _, one in self._iter_options(package)):
-                options["gpus"] = options.get("gpus") or 0  # Each task of the run now gets only what it requests.
-            fields = FieldBuilder(options, {}, id).build_job_fields(software)
         kwargs = {
             name: {TAG: "data", VALUE: f"{{{{ params[{quote(name)}] }}}}", **parameter.describe()}
             for name, parameter in self._parameters.items()
@@ -313,13 +293,54 @@ class DefinitionBuilder:
             kwargs[name]["is_computed"] = True
             if path := self._find_default_path(name):
                 kwargs[name][DEFAULT_PATH] = path
+        with self._locate_errors():
+            triggers = drop_empty({"schedule": self._build_schedule(), "on": self._build_dataset_trigger()})
+            header = {**self._build_header(), **drop_empty({"params": declarations}), **triggers}
+            if self._settings.get("worker"):
+                return PythonDefinition(header | {"tasks": self._build_call(kwargs | fixed, constants)}, None, params)
+        state = RunState({}, frozenset(), None)
+        if caller is not None:
+            with self._locate_errors():
+                state = capture_run_state(self._workflow, constants, caller.imports_dir, caller.key)
+        directory = caller.directory if caller and caller.directory else self.directory
+        package = FunctionPackage(
+            self._workflow,
+            entry=self.file,
+            directory=directory,
+            imports=state.modules.union(list_site_modules()),
+            key=caller.key if caller else "",
+        )
+        software = self._read_software_files(package)
+        self._check_task_options(package, software)
+        with self._locate_errors():
+            options = self._get_driver_options(is_remote=is_remote)
+            if package.requests_gpus() or any(one.get("gpus") is not None for _, one in self._iter_options(package)):
+                options["gpus"] = options.get("gpus") or 0  # Each task of the run now gets only what it requests.
+            fields = FieldBuilder(options, {}, id).build_job_fields(software)
         upload = package.build(constants, software, python=sys.executable if caller else find_project_python(directory))
         driver = {**fields, **_DRIVER_FIELDS, "function": package.name, "kwargs": kwargs | fixed}
-        definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
+        definition = {**header, "code": upload.code}
         work = [definition, driver, state.identity] if caller is not None else None
         driver = {**driver, "kwargs": driver["kwargs"] | state.arguments}
         local_tasks = (line for line, options in self._iter_options(package) if options.get("target") == LOCAL_TARGET)
         return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params, work, (*local_tasks,))
+
+    def _build_call(self, arguments: Mapping[str, Json], constants: ConstantStore) -> dict[str, Json]:
+        """Return the only task of a workflow that a worker has imported, or of a task's own schedule."""
+        if constants.files or has_pickle(arguments):
+            raise ValueError("the arguments of a workflow with a worker must be plain data; pass a key or a path")
+        name = self._workflow.__name__
+        if (task := self._workflow.scheduled_task) is not None:
+            fields = FieldBuilder(task.settings, {}, id).build_call_fields(name)
+            fields["call"] |= {"args": arguments, "has_parameters": True}
+            return {task.settings.get("name") or name.strip("_"): fields}
+        defaults: Mapping[str, Any] = self._settings.get("defaults") or {}
+        options = {option: defaults.get(option) for option in ("priority", "task_class")}
+        fields = FieldBuilder({**options, "worker": self._settings["worker"], "once": True}, {}, id).build_call_fields(
+            name
+        )
+        fields["call"] |= {"args": arguments, "has_parameters": True, "is_workflow_function": True}
+        return {DRIVER_TASK: {**fields, **_TURN_FIELDS}}
 
     def locate(self, path: JsonPath) -> str:
         """Format a field of the definition as the line of the workflow and the name of its option."""

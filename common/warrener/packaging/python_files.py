@@ -17,8 +17,10 @@ from warrener.core.gc_tuning import begin_user_imports
 from warrener.formats.validation_messages import suggest_name
 from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment, find_project_python
 from warrener.fs.python_projects import find_project_root
+from warrener.model.ids import sanitize_name
 from warrener.packaging.user_code import convert_user_error, is_user_file
-from warrener.sdk.decorators import WorkflowFunction
+from warrener.sdk.decorators import DecoratedFunction, TaskFunction, WorkflowFunction
+from warrener.sdk.django_sites import set_up_django
 from warrener.workflows.yaml_reader import read_source_file
 
 
@@ -32,14 +34,29 @@ class _UncachedLoader(SourceFileLoader):
 def list_workflows(path: Path) -> list[WorkflowFunction[..., Any]]:
     """Import a file, and return the workflows that it defines or, if there are none, those that it imports.
 
+    A task that has a schedule counts as a workflow.
+
     Raises:
         InvalidWorkflowError: If the file cannot be imported or has no workflows.
     """
     module = import_file(path)
-    found = [*dict.fromkeys(value for value in vars(module).values() if isinstance(value, WorkflowFunction))]
+    values = [value for value in vars(module).values() if issubclass(type(value), DecoratedFunction)]
+    found = [value for value in dict.fromkeys(values) if isinstance(value, WorkflowFunction)]
+    tasks = (value for value in dict.fromkeys(values) if isinstance(value, TaskFunction))
+    found += (_wrap_scheduled_task(task) for task in tasks if task.settings.get("schedule") is not None)
     if not found:
         raise InvalidWorkflowError([f"{path}: there is no workflow; decorate a top-level function with @workflow"])
     return [workflow for workflow in found if workflow.__module__ == module.__name__] or found
+
+
+def _wrap_scheduled_task(task: TaskFunction[..., Any]) -> WorkflowFunction[..., Any]:
+    """Return a workflow that consists of one call of a task, and has the same name as the runs of its other calls."""
+    worker = task.settings["worker"]
+    name = sanitize_name(f"{worker}.{task.__name__}", "call")
+    workflow: WorkflowFunction[..., Any]
+    workflow = WorkflowFunction(task.function, {"name": name, "worker": worker, "schedule": task.settings["schedule"]})
+    workflow.scheduled_task = task
+    return workflow
 
 
 def select_workflows(
@@ -105,6 +122,7 @@ def import_file(path: Path) -> ModuleType:
     command_line = sys.argv
     sys.argv = [str(path)]  # The file may parse its options, and must not get those of the command.
     try:
+        set_up_django()
         if package := name.rpartition(".")[0]:
             importlib.import_module(package)
         module = sys.modules[name] = importlib.util.module_from_spec(spec)

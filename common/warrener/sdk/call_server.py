@@ -45,6 +45,8 @@ _BLOCKED_AFTER_PROBES = 3
 
 _dump = json.JSONEncoder(separators=(",", ":")).encode
 current_call: ContextVar[ServedCall | None] = ContextVar("current_call", default=None)
+isolated_calls: list[ServedCall] = []
+"""The active call of a process that makes one at a time. All of its threads work for that call."""
 
 
 def connect() -> Channel:
@@ -113,7 +115,7 @@ class Channel:
 class ServedCall:
     """A call that the worker has requested.
 
-    Every request has `run`, `last_progress`, `is_isolated` and `has_timeout`. A subclass reads the rest.
+    Every request has `run`, `token`, `last_progress`, `is_isolated` and `has_timeout`. A subclass reads the rest.
     """
 
     def __init__(self, channel: Channel, number: int, request: dict[str, Any]) -> None:
@@ -286,6 +288,8 @@ class CallServer:
 
     def _start(self, call: ServedCall) -> None:
         current_call.set(call)
+        if call.request["is_isolated"]:
+            isolated_calls[:] = [call]
         try:
             start = call.load()
             if call.is_cancelled:
@@ -376,6 +380,7 @@ class CallServer:
         del self.calls[call.number]
         if call.request["is_isolated"]:
             signal.alarm(0)  # The next call must not get it.
+            isolated_calls.clear()
         if call.task is None or call.request["has_timeout"]:
             self._channel.flush()
         elif is_first:  # The coroutines that end together share a line.

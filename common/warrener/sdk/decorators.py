@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
     from typing import ParamSpec, Self, Unpack
 
+    from warrener.client.sync_client import Call, Run
     from warrener.sdk.caller.state import Baseline
     from warrener.sdk.futures import FutureList, Runner
     from warrener.sdk.options import Files
@@ -51,6 +52,7 @@ T_contra = TypeVar("T_contra", contravariant=True)
 _GENERATOR_FLAG = 0x20
 _COROUTINE_FLAG = 0x80
 _ASYNC_GENERATOR_FLAG = 0x200
+_PROJECT_OPTIONS = ("publish", "inputs", "driver")
 
 
 class _Mappable(Protocol[T_contra, R_co]):
@@ -128,6 +130,23 @@ class DecoratedFunction(Generic[P, R_co]):
         futures: FutureList[R] = this._submit_map(*this._copy((_list_items(items), kwargs)))  # noqa: SLF001
         return futures
 
+    def delay_on_commit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Call `delay` once Django's current transaction is committed, or at once if there is none.
+
+        The arguments are checked and copied now. A rollback stores nothing.
+
+        Raises:
+            TypeError: See `delay`.
+        """
+        store = self._prepare_delay(args, kwargs)
+        import_module("django.db.transaction").on_commit(store)
+
+    def _prepare_delay(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], Any]:
+        if find_runner() is not None:
+            raise TypeError(f"a workflow cannot use delay; write {self.__name__}.submit(…)")
+        store: Callable[[], Any] = load_launcher("delay")(self, args, kwargs)
+        return store
+
     def _call(self, runner: Runner, request: Request) -> Any:
         is_awaited = self.is_async and runner.is_in_async_function()
         return runner.call_async(request) if is_awaited else runner.call(request)
@@ -189,15 +208,14 @@ class TaskFunction(DecoratedFunction[P, R_co]):
                 "to make it in this process"
             )
 
-    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R_co]:
         """Store a call for the task's `worker`, and return its `Call`, as `Client().submit_call` does.
 
         Raises:
             TypeError: If the task has no `worker`, or in a workflow function, whose replay would repeat the call.
         """
-        if find_runner() is not None:
-            raise TypeError(f"a workflow cannot use delay; write {self.__name__}.submit(…)")
-        return load_launcher("client")().submit_call(self, args, kwargs)
+        call: Call[R_co] = self._prepare_delay(args, kwargs)()
+        return call
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
         """Return the same task with other options, as in `load.options(retries=5)(rows)`.
@@ -208,6 +226,8 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         validate_option_names(options, TaskOptions)
         if "isolate" in options:
             raise _build_error("the worker decides whether a function is isolated; set isolate in @task")
+        for name in options.keys() & {"soft_timeout", "schedule"}:
+            raise _build_error(f"{name} cannot differ between calls; set it in @task")
         return _bind(TaskFunction(self.function, _check_option_kinds({**self.settings, **options})), self._instance)
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
@@ -222,6 +242,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         name: The name of the workflow.
         run_options: The arguments of `options`.
         baseline: The variables of the user's modules when the workflow was defined, unless that was in a job.
+        scheduled_task: The task whose `schedule` this workflow only stands for.
     """
 
     settings: WorkflowOptions
@@ -231,6 +252,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         self.name: str = settings.get("name") or function.__name__.strip("_").lower()
         self.run_options: dict[str, Any] = {}
         self.baseline: Baseline | None = None
+        self.scheduled_task: TaskFunction[..., Any] | None = None
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
@@ -308,6 +330,16 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
             result = load_launcher("workflow")(self, (*self._instance, *args), kwargs)
         return result
 
+    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R_co]:
+        """Store a run, and return its `Run` without waiting, as `Client().submit` does.
+
+        Raises:
+            TypeError: If the arguments do not fit, or in a workflow function, whose replay would repeat the run.
+            InvalidWorkflowError: If the workflow or an argument is invalid.
+        """
+        run: Run[R_co] = self._prepare_delay(args, kwargs)()
+        return run
+
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
         return Request("workflow", self, {}, (*self._instance, *args), kwargs)
 
@@ -367,6 +399,8 @@ def task(function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         return lambda decorated: task(decorated, **options)
     if _validate_function(function, "task") & (_GENERATOR_FLAG | _ASYNC_GENERATOR_FLAG):
         raise _build_error(f"{function.__name__} is a generator, which cannot be a task; return a list instead")
+    if options.get("soft_timeout") is not None and _is_async(function):
+        raise _build_error(f"{function.__name__} is async, so it cannot have a soft_timeout; use asyncio.timeout in it")
     return TaskFunction(function, _check_option_kinds(options))
 
 
@@ -395,12 +429,15 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
     validate_option_names(defaults, TaskOptions)
     if name := next((name for name in WORKER_OPTIONS if name in defaults), None):
         raise _build_error(f"{name} cannot be a default, because a worker finds its functions by it; set it in @task")
+    if options.get("worker") and (name := next((name for name in _PROJECT_OPTIONS if options.get(name)), None)):
+        raise _build_error(f"{name} does not apply with worker=, because the workflow has no files and no job")
     if function is None:
         return lambda decorated: workflow(decorated, **options)
     if _validate_function(function, "workflow") & (_GENERATOR_FLAG | _ASYNC_GENERATOR_FLAG):
         raise _build_error(f"{function.__name__} is a generator, which cannot be a workflow; return a list instead")
     decorated: WorkflowFunction[..., Any] = WorkflowFunction(function, options)
-    if "WARRENER_TASK" not in os.environ:  # A run can then tell what the program has changed since its imports.
+    if "WARRENER_TASK" not in os.environ and not options.get("worker"):
+        # A run can then tell what the program has changed since its imports.
         decorated.baseline = import_module("warrener.sdk.caller.state").record_baseline(function.__module__)
     return decorated
 

@@ -187,7 +187,7 @@ def get_runner() -> Runner:
 
 
 @cache
-def load_launcher(name: Literal["workflow", "executor", "direct_call", "client"]) -> Callable[..., Any]:
+def load_launcher(name: Literal["workflow", "executor", "direct_call", "delay"]) -> Callable[..., Any]:
     """Return a function that starts work outside a run. Raise `RuntimeError` where only the SDK is present.
 
     Jobs get only the SDK, so it cannot depend on the client. A full installation registers these as entry points.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict
 if TYPE_CHECKING:
     import os
     from collections.abc import Mapping, Sequence
-    from datetime import timedelta
+    from datetime import datetime, timedelta
     from os import PathLike
     from typing import Never, TypeAlias
 
@@ -79,6 +79,10 @@ class TaskOptions(TypedDict, total=False):
     """The name of a long-running worker, which a local run starts if needed. By default, each call gets a process."""
     isolate: bool | None
     """With `worker`, whether the function runs in a subprocess, which can be stopped. Only for `@task`."""
+    soft_timeout: Duration | None
+    """With `worker`, after how long the function gets a `SoftTimeoutError`. It implies `isolate`. Only for `@task`."""
+    schedule: str | timedelta | Mapping[str, Any] | None
+    """With `worker`, when the task is called once `warrener deploy` has registered it. See the workflow's option."""
     once: bool | None
     """With `worker`, whether each attempt of a `Client.call` is confirmed first, so that it cannot start twice."""
     private_arguments: bool | None
@@ -96,6 +100,8 @@ class TaskOptions(TypedDict, total=False):
     """What happens if the worker is lost during an attempt. By default, the task runs again."""
     timeout: Duration | None
     """How long one attempt may run."""
+    delay: Duration | datetime | None
+    """How long a call waits before it starts, without a slot. With `.delay`, it can also be the time of the start."""
     cache: bool | Duration | Mapping[str, Any] | None
     """Whether to reuse the result of an identical call, for how long, or the fields of `cache`, such as `key`."""
     cpus: float | None
@@ -152,13 +158,13 @@ class TaskOptions(TypedDict, total=False):
     """The data set partitions that the task announces when it succeeds. They can contain placeholders."""
 
 
-WORKER_OPTIONS = ("worker", "isolate", "once")
+WORKER_OPTIONS = ("worker", "isolate", "soft_timeout", "schedule", "once")
 """The options that apply only to the functions of a long-running worker."""
 MAX_TASKS = 100_000
 """The limit for the tasks of a workflow, and for the calls of a run."""
 COMMON_OPTIONS = (
     "name", "needs", "retries", "on_lost", "timeout", "priority", "task_class", "deadline", "limits", "max_parallel",
-    "rate_limit", "awaits", "produces", "private_arguments",
+    "rate_limit", "awaits", "produces", "private_arguments", "delay",
 )  # fmt: skip
 """Those that also apply to jobs. The rest apply only to jobs, also `cache`: a worker may have older code."""
 
@@ -168,6 +174,8 @@ class WorkflowOptions(TypedDict, total=False):
 
     name: str | None
     """The name of the workflow. The default is the name of the function."""
+    worker: str | None
+    """A long-running worker that has imported the workflow, and executes it. Nothing is then packaged or built."""
     schedule: str | timedelta | Mapping[str, Any] | None
     """When the deployed workflow runs: a cron expression, an interval, or the fields of `schedule` as a mapping."""
     zone: str | None

@@ -23,3 +23,10 @@ def find_task_run() -> str:
     """Return the ID of the run, or nothing outside a task."""
     call = find_served_call()
     return process_run if call is None else str(call.request["run"])
+
+
+def find_call_token() -> str:
+    """Return the token with which the call that is executing on a worker can use the gateway, or nothing."""
+    server = sys.modules.get("warrener.sdk.call_server")
+    call = server and (server.find_call() or next(iter(server.isolated_calls), None))
+    return (call and call.request["token"]) or ""

@@ -98,7 +98,7 @@ class AttemptRunner:
             try:
                 output = await self._executor.execute(attempt.assignment)
             except TaskFailedError as failure:
-                await self._raise_if_shutting_down(failure)
+                await self._raise_if_shutting_down(attempt.assignment, failure)
                 raise
         except BaseException as error:
             # An error ends the attempt, not the worker. Only a discarded coroutine or a shutdown is re-raised.
@@ -113,12 +113,13 @@ class AttemptRunner:
             return self._build_result(attempt, None, error)
         return self._build_result(attempt, output, None)
 
-    async def _raise_if_shutting_down(self, failure: TaskFailedError) -> None:
+    async def _raise_if_shutting_down(self, assignment: AssignedAttempt, failure: TaskFailedError) -> None:
         """Declare an attempt lost if its process has ended with a signal that reaches this worker a moment later.
 
         A job's runner decides this for the job, because it is on the job's host and outlives the worker.
         """
-        if failure.exit_code not in SHUTDOWN_EXIT_CODES or self._executor.kind is TaskKind.JOB:
+        was_signalled = assignment.was_signalled or failure.exit_code in SHUTDOWN_EXIT_CODES
+        if not was_signalled or self._executor.kind is TaskKind.JOB:
             return
         for _ in range(round(SHUTDOWN_WAIT_S / _SHUTDOWN_POLL_S)):
             await asyncio.sleep(_SHUTDOWN_POLL_S)

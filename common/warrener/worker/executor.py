@@ -97,6 +97,8 @@ class AssignedAttempt:
     """Set by the executor, to be called after `lease_until_s` has grown."""
     lingering_thread: Future[Any] | None = None
     """A thread that is still running although the attempt was stopped. It keeps its slots until it exits."""
+    was_signalled: bool = False
+    """Whether a call's process, or a child of it, has got SIGTERM. A failure may then be due to a shutdown."""
     duration_s: float | None = None
     """How long the work took, excluding any wait, or `None` if the executor did not measure it."""
     exit_summary: str = ""

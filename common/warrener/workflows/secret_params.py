@@ -18,15 +18,22 @@ _MAX_BYTES = 12 * 1024
 
 def can_encrypt_params(definition: Mapping[str, Any]) -> bool:
     """Return whether a workflow function reads the parameters. The scheduler decrypts none for an application."""
-    driver = tasks.get("workflow") if isinstance(tasks := definition.get("tasks"), dict) else None
-    return isinstance(driver, dict) and bool(driver.get("is_workflow_function")) and "application" not in definition
+    return find_driver(definition) is not None and "application" not in definition
+
+
+def find_driver(definition: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the fields of the job or of the call that executes a workflow function, if a definition has one."""
+    task = tasks.get("workflow") if isinstance(tasks := definition.get("tasks"), dict) else None
+    fields = task.get("call", task) if isinstance(task, dict) else None
+    return fields if isinstance(fields, dict) and fields.get("is_workflow_function") else None
 
 
 def encrypt_secret_params(
     definition: Mapping[str, Any], params: Mapping[str, Json], secrets: ArgumentSecrets, sealed_key: str
 ) -> dict[str, Json]:
     """Return a run's parameters with an encrypted text for each secret one that only the workflow function reads."""
-    arguments = definition["tasks"]["workflow"].get("kwargs", {})
+    driver = find_driver(definition) or {}
+    arguments = driver.get("kwargs") or driver.get("args", {})
     specs = parse_workflow_params(definition, [])
     result = dict(params)
     for name, value in params.items():

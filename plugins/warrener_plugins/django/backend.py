@@ -4,27 +4,39 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
+from inspect import iscoroutinefunction
 from typing import Any
 
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.exceptions import InvalidTaskBackend, TaskResultDoesNotExist
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
 from django.utils import timezone
 
+from warrener.client.eager_calls import EagerCall, get_eager_mode, is_eager
 from warrener.client.sync_client import Call, get_shared_client
 from warrener.core.errors import NotFoundError, TaskFailedError
+from warrener.formats.durations import parse_duration
 from warrener.formats.names import NAME_RULE
-from warrener.model.ids import is_valid_name
+from warrener.model.ids import is_valid_name, sanitize_name
 from warrener.model.task_states import TaskState
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
+from warrener.sdk.decorators import TaskFunction
 from warrener_plugins.django.arguments import decode_arguments, encode_arguments
 from warrener_plugins.django.attempts import convert_time, copy_attempts
 from warrener_plugins.django.messages import TaskMessage, set_return_value, update_result
-from warrener_plugins.django.runner import DjangoTaskError, create_queue_function, describe_error, run_django_task
+from warrener_plugins.django.runner import (
+    DjangoTaskError,
+    create_queue_function,
+    describe_error,
+    run_task,
+)
+from warrener_plugins.django.tasks import OPTION_NAMES, WarrenerTask, get_options
 
 _WAITING_STATES = (TaskState.WAITING, TaskState.READY, TaskState.DISPATCHED)
+_MAX_NAME_CHARS = 48
+_functions: dict[tuple[str, str], TaskFunction[..., Any]] = {}
 
 
 class WarrenerBackend(BaseTaskBackend):
@@ -33,9 +45,10 @@ class WarrenerBackend(BaseTaskBackend):
     The inherited `aenqueue` and `aget_result` call the blocking methods in a thread.
 
     Raises:
-        InvalidTaskBackend: If `QUEUES` is empty or has a name that no worker can have, or if there are `OPTIONS`.
+        InvalidTaskBackend: If `QUEUES` is empty or has a name that no worker can have, or if an option is unknown.
     """
 
+    task_class = WarrenerTask
     supports_async_task = True
     supports_defer = True
     supports_get_result = True
@@ -49,8 +62,22 @@ class WarrenerBackend(BaseTaskBackend):
         for queue in self.queues:
             if not is_valid_name(queue):
                 raise InvalidTaskBackend(f"{where}['QUEUES'] has {queue!r}, which cannot name a worker: {NAME_RULE}")
-        if self.options:
-            raise InvalidTaskBackend(f"{where} takes no OPTIONS; choose the server with the variable WARRENER_GATEWAY")
+        for name in sorted(self.options.keys() - {*OPTION_NAMES}):
+            raise InvalidTaskBackend(
+                f"{where}['OPTIONS'] has {name!r}, but takes only defaults for {', '.join(OPTION_NAMES)}; choose the "
+                "server with the variable WARRENER_GATEWAY"
+            )
+
+    def validate_task(self, task: Task) -> None:
+        """Raise `InvalidTask` if this backend cannot run a Task."""
+        super().validate_task(task)
+        if getattr(task, "soft_timeout", None) is not None and iscoroutinefunction(task.func):
+            raise InvalidTask(f"{task.name} is async, so it cannot have a soft_timeout; use asyncio.timeout in it")
+        try:
+            if (soft_timeout := get_options(task).get("soft_timeout")) is not None:
+                parse_duration(soft_timeout)
+        except ValueError as error:
+            raise InvalidTask(f"{task.name}: soft_timeout: {error}") from None
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Store a call of a Task, and return its result, which is `READY`.
@@ -64,14 +91,27 @@ class WarrenerBackend(BaseTaskBackend):
         self.validate_task(task)
         message = TaskMessage.create(task)
         arguments, hidden = encode_arguments(task, args, kwargs)
+        values = decode_arguments(arguments, hidden)
+        if is_eager():
+            return self._run_eagerly(message.build_result(EagerCall(task.module_path).id, *values))
+        function = _create_task_function(task)
+        if task.run_after is not None:
+            function = function.options(delay=_make_aware(task.run_after))
         call = get_shared_client().submit_call(
-            create_queue_function(task.queue_name),
-            (message.model_dump_json(), arguments),
-            {"hidden": hidden} if hidden else {},
-            task={"priority": convert_priority(task.priority), "delay": _compute_delay_s(task.run_after)},
+            function, (message.model_dump_json(), arguments), {"hidden": hidden} if hidden else {}
         )
-        result = message.build_result(call.id, *decode_arguments(arguments, hidden))
+        result = message.build_result(call.id, *values)
         task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _run_eagerly(self, result: TaskResult) -> TaskResult:
+        task_enqueued.send(type(self), task_result=result)
+        get_eager_mode().django_results[result.id] = result
+        try:
+            run_task(result, is_stored=False)
+        except Exception:
+            if get_eager_mode().propagate:
+                raise
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
@@ -82,6 +122,8 @@ class WarrenerBackend(BaseTaskBackend):
             InvalidTask: If the project no longer has the Task or its queue.
             GatewayUnavailableError: If the gateway is unreachable.
         """
+        if is_eager() and result_id in get_eager_mode().django_results:
+            return get_eager_mode().django_results[result_id]
         try:
             return _load_result(str(result_id))
         except NotFoundError as error:
@@ -95,26 +137,35 @@ def convert_priority(priority: int) -> int:
     return DEFAULT_PRIORITY - math.ceil(-priority / 25)
 
 
-def _compute_delay_s(run_after: datetime | None) -> float | None:
-    if run_after is None:
-        return None
-    if timezone.is_naive(run_after):
-        run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
-    delay_ms = math.ceil((run_after - datetime.now(UTC)).total_seconds() * 1000)
-    return delay_ms / 1000 if delay_ms > 0 else None
+def _create_task_function(task: Task) -> TaskFunction[..., Any]:
+    """Return the function of a Task's queue, with the name and the options of that Task."""
+    options = get_options(task)
+    options.pop("soft_timeout", None)  # The worker reads it from its own code.
+    name = sanitize_name(task.module_path.replace(".tasks.", ".")[-_MAX_NAME_CHARS:], "task")
+    options |= {"name": name, "priority": convert_priority(task.priority)}
+    key = task.queue_name, repr(options)
+    if key not in _functions:  # The client keeps the definition of each function.
+        _functions[key] = create_queue_function(task.queue_name).options(**options)
+    return _functions[key]
+
+
+def _make_aware(time: datetime) -> datetime:
+    aware: datetime = timezone.make_aware(time, timezone.get_default_timezone()) if timezone.is_naive(time) else time
+    return aware
 
 
 def _load_result(call_id: str) -> TaskResult:
     client = get_shared_client()
     call = client.get_call(call_id)
-    run = client.get_status(call.id)
-    match run.params["args"]:
-        case {"message": str(message), "arguments": str(arguments)} if run.workflow.endswith(run_django_task.__name__):
-            result = TaskMessage.model_validate_json(message).build_result(call.id, *decode_arguments(arguments))
-        case _:
-            raise NotFoundError(f"{call.id} is a call of {run.workflow}")
+    run = call.status()
+    try:
+        message = TaskMessage.model_validate_json(run.params["args"]["message"])
+        values = decode_arguments(run.params["args"]["arguments"])
+    except (LookupError, TypeError, ValueError):
+        raise NotFoundError(f"{call.id} is a call of {run.workflow}") from None
+    result = message.build_result(call.id, *values)
     if run.tasks:  # A run has no task until a scheduler has planned it.
-        detail = client.get_task(call.id, run_django_task.__name__)
+        detail = client.get_task(run.id, run.tasks[0].name)
         copy_attempts(detail, result)
         if result.attempts and detail.state not in _WAITING_STATES:
             update_result(result, status=TaskResultStatus.RUNNING)

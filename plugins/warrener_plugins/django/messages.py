@@ -6,12 +6,16 @@ from datetime import datetime
 from importlib import import_module
 from typing import Any, Self
 
-from django.apps import apps
-from django.conf import settings
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.exceptions import InvalidTask
 from django.utils import timezone
 from pydantic import BaseModel, ConfigDict
+
+from warrener_plugins.django.site import is_in_site
+
+
+class UnknownTaskError(InvalidTask):
+    """The code of this process has nothing of a Task's name. A later release may have it."""
 
 
 class TaskMessage(BaseModel):
@@ -85,20 +89,19 @@ def find_task(path: str) -> Task:
         InvalidTask: If the module is outside the project, or has no Task of that name.
     """
     module, _, name = path.rpartition(".")
-    if not _is_in_project(module):
+    if not is_in_site(module):
         raise InvalidTask(
             f"{path} is neither in an installed app nor in the package of the settings, so no worker imports it; "
             "move the Task, or add its package to INSTALLED_APPS"
         )
-    found = getattr(import_module(module), name, None)
+    try:
+        found = getattr(import_module(module), name, None)
+    except ModuleNotFoundError as error:
+        if not f"{module}.".startswith(f"{error.name}."):
+            raise
+        found = None
+    if found is None:
+        raise UnknownTaskError(f"the site has no Task {path}")
     if not isinstance(found, Task):
         raise InvalidTask(f"{path} is not a Django Task; decorate it with django.tasks.task, and restart the worker")
     return found
-
-
-def _is_in_project(module: str) -> bool:
-    parts = module.split(".")
-    if "__main__" in parts:
-        return False
-    settings_package = (settings.SETTINGS_MODULE or "").partition(".")[0]
-    return parts[0] == settings_package or apps.get_containing_app_config(module) is not None

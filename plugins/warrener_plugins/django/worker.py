@@ -1,29 +1,56 @@
-"""The workers of a Django project, one for each queue: `warrener up --app warrener_plugins.django.worker`.
+"""The workers of a Django site, for `warrener serve django` and `warrener up --django`.
 
-Importing this module sets up the project that `DJANGO_SETTINGS_MODULE` names.
+Importing this module sets up the site that `DJANGO_SETTINGS_MODULE` names. It also works without `django.tasks`.
 """
 
 from __future__ import annotations
 
+import os
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+
 import django
-from django.core.exceptions import ImproperlyConfigured
-from django.tasks import task_backends
+from django.conf import settings
 from django.utils.module_loading import autodiscover_modules
 
-from warrener_plugins.django.backend import WarrenerBackend
-from warrener_plugins.django.runner import create_queue_function
+from warrener.core.errors import InvalidSettingsError
+from warrener.sdk.django_sites import SETTINGS_VARIABLE
+from warrener_plugins.django.site import get_settings_package, is_in_site
 
 
-def _list_queues() -> list[str]:
+def list_site_functions() -> list[object]:
+    """Return the variables of the site's modules, and a function for each queue. The worker selects its functions."""
+    modules = [module for name, module in [*sys.modules.items()] if module is not None and is_in_site(name)]
+    return [*_list_queue_functions(), *(value for module in modules for value in [*vars(module).values()])]
+
+
+def _list_queue_functions() -> list[object]:
+    if not find_spec("django.tasks"):
+        return []
+    from django.tasks import task_backends
+
+    from warrener_plugins.django.backend import WarrenerBackend
+    from warrener_plugins.django.runner import create_queue_function
+
     backends = [backend for backend in task_backends.all() if isinstance(backend, WarrenerBackend)]
-    if not backends:
-        raise ImproperlyConfigured(
-            f"no entry of the setting TASKS has the BACKEND {WarrenerBackend.__module__}.WarrenerBackend; add one"
+    return [create_queue_function(queue) for queue in sorted({one for backend in backends for one in backend.queues})]
+
+
+def _import_site() -> None:
+    """Import what may define tasks. A mistake in these modules then stops the worker, instead of failing each call."""
+    if not os.environ.get(SETTINGS_VARIABLE):
+        raise InvalidSettingsError(
+            f"{SETTINGS_VARIABLE} is not set; set it as manage.py does, for example to portal.settings, and run this "
+            "command in the directory of manage.py"
         )
-    return sorted({queue for backend in backends for queue in backend.queues})
+    django.setup()
+    autodiscover_modules("tasks")
+    package = import_module(get_settings_package())
+    if hasattr(package, "__path__") and find_spec(f"{package.__name__}.tasks"):
+        import_module(f"{package.__name__}.tasks")
+    if urls := getattr(settings, "ROOT_URLCONF", ""):  # The views import the tasks that they call.
+        import_module(urls)
 
 
-django.setup()
-autodiscover_modules("tasks")  # A mistake in these modules then stops the worker, instead of failing each Task.
-# `--app` looks for functions among the variables of a module.
-globals().update({f"queue_{queue}": create_queue_function(queue) for queue in _list_queues()})
+_import_site()

@@ -32,6 +32,7 @@ class ApiCaller:
         default_project: The project that is stored with the user. The caller may have no role in it.
         portal: The service account whose own user the caller is, if the request has named one.
         token_id: The ID of the API token that the client has presented, or with which its session was started.
+        calling_run: The run of the call on a worker whose token the client has presented. The user is its owner.
         expiry_warning: A text if that token expires soon.
     """
 
@@ -45,12 +46,13 @@ class ApiCaller:
     default_project: str | None = None
     portal: str | None = None
     token_id: str | None = None
+    calling_run: str | None = None
     expiry_warning: str = field(default="", compare=False)
 
     @property
     def is_built_in(self) -> bool:
         """Whether the caller is the built-in administrator, who has no row in the database."""
-        return self.user == BUILT_IN_USER
+        return self.user == BUILT_IN_USER and self.calling_run is None
 
     @property
     def project(self) -> str:
@@ -124,6 +126,8 @@ class ApiCaller:
             ForbiddenError: If the caller may not act for that owner.
             InvalidWorkflowError: If the name is too long with the prefix.
         """
+        if self.calling_run is not None:  # Its client names the user of the worker's process.
+            return self.user
         if requested is None or self.is_admin or self.owns(requested):
             return requested or self.user
         if not self.is_service_account:

@@ -64,6 +64,8 @@ VIEW_LIST = Permission(Role.VIEWER, RoleScope.LIST)
 SUBMIT_LIST = Permission(Role.SUBMITTER, RoleScope.LIST)
 MAINTAIN_LIST = Permission(Role.MAINTAINER, RoleScope.LIST)
 VIEW_SHARED = Permission(Role.VIEWER, RoleScope.SHARED)
+_CALL_PERMISSIONS = (SUBMIT, USE_PROJECT, LAUNCH_PROJECT, VIEW_OBJECT, LAUNCH_OBJECT, CHANGE_RUN)
+"""What the token of a call on a worker allows. It must not become a session or a token of the run's owner."""
 
 
 def format_kind_route(kind: ObjectKind, verb: Verb) -> str:
@@ -184,7 +186,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/callbacks/{token}": PUBLIC,
     # The installation
     "GET /api/v1/host-failures": VIEW_SHARED,
-    "POST /api/v1/workers/{name}/restart": ADMIN,
+    "POST /api/v1/workers/{name}/restart": MAINTAIN_LIST,
     "GET /health": PUBLIC,
     "GET /api/v1/openapi.json": ANY_USER,
     "GET /api/v1/schema": ANY_USER,
@@ -296,6 +298,8 @@ class RequestAccess:
         caller = self.caller
         if caller.portal is not None and role is not Role.LAUNCHER:
             raise ForbiddenError(f"a portal's user can only use applications; omit the header {USER_HEADER}")
+        if caller.calling_run is not None and self.permission not in _CALL_PERMISSIONS:
+            raise ForbiddenError("a task can only start, read and cancel runs; give its worker a WARRENER_TOKEN")
         if role is None or caller.is_admin:
             return
         if scope is RoleScope.INSTALLATION:

@@ -21,7 +21,6 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import Clock, SystemClock
 from warrener.core.concurrency import unwrap_single_error
-from warrener.messages.encryption import get_public_key
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
 from warrener.runtime.metrics import export_metrics
@@ -68,8 +67,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         monitor_control_service(settings, "scheduler", name, broker=connection, store=store),
         open_span_exporter(name) as spans,
     ):
-        public_key = get_public_key(keys.claims.secrets_key())
-        installation = await migrate_when_available(store, shards=settings.shards, secrets_public_key=public_key)
+        installation = await migrate_when_available(store, shards=settings.shards, keys=keys.claims)
         if "shards" in settings.model_fields_set and settings.shards != installation.shards:
             log.warning(
                 "WARRENER_SHARDS is ignored, because the number of shards is fixed when the database is created",
@@ -90,6 +88,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             name,
             settings.shard_lease,
             settings.site_lost_after,
+            settings.release_wait,
             placement_strategy=placement_strategy,
             is_run_sampled=spans.is_sampled if spans else None,
             default_target=settings.default_target,

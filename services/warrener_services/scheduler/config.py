@@ -42,6 +42,7 @@ class SchedulerConfig:
     """The name of this scheduler, which is unique in the installation."""
     shard_lease: timedelta = timedelta(seconds=6)
     site_lost_after: timedelta = timedelta(minutes=15)
+    release_wait: timedelta = timedelta(minutes=10)
     cpu_clock: CpuClock = get_thread_cpu_s
     placement_strategy: str = DEFAULT_PLACEMENT_STRATEGY
     is_run_sampled: Callable[[RunId], bool] | None = None

@@ -2,76 +2,14 @@
 
 from __future__ import annotations
 
-import json
-import shutil
-import subprocess
-import sys
-import textwrap
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from tests.support.django_site import WORKER, create_project, run_script
 from tests.support.terminal import Terminal
 
 pytestmark = pytest.mark.django
-
-WORKER = "warrener_plugins.django.worker"
-PRELUDE = """
-import asyncio, json, pathlib
-from datetime import timedelta
-from functools import partial
-
-import django
-import pytest
-
-django.setup()
-
-from django.db import transaction
-from django.tasks import default_task_backend as backend, exceptions
-from django.utils import timezone
-
-from lab import tasks
-from lab.models import Sample
-from tests.support.waiting import wait_until_sync
-from warrener import Client
-
-
-def wait(result, condition=lambda result: result.is_finished):
-    wait_until_sync(lambda: result.refresh() or condition(result))
-    return result
-
-
-def show(*values):
-    print(json.dumps(values))
-"""
-
-
-def create_project(directory: Path, **settings: str) -> Terminal:
-    shutil.copytree(Path(__file__).with_name("project"), directory, dirs_exist_ok=True)
-    return Terminal.create(
-        directory, DJANGO_SETTINGS_MODULE="portal.settings", PYTHONPATH=str(Path(__file__).parents[3]), **settings
-    )
-
-
-def run_script(terminal: Terminal, script: str) -> Any:
-    """Run a script in the project, and return the values that it has passed to `show`."""
-    done = subprocess.run(
-        [sys.executable, "-c", PRELUDE + textwrap.dedent(script)], cwd=terminal.directory, env=terminal.environment,
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
-
-
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    """Provide a project whose queues `default` and `mail` have a worker with one slot. `idle` has none."""
-    terminal = create_project(tmp_path_factory.mktemp("django"))
-    run_script(terminal, "django.core.management.call_command('migrate', run_syncdb=True, verbosity=0); show()")
-    with terminal.run_up("--slots", "1", f"--app={WORKER}:default", f"--app={WORKER}:mail"):
-        yield terminal
 
 
 def test_another_process_gets_the_result_by_its_id(site: Terminal) -> None:

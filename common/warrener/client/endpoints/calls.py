@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from warrener.api.runs import RunResult, SubmitResponse, SubmittedRun
+from warrener.api.runs import RunDetailView, RunResult, SubmitResponse, SubmittedRun
 from warrener.client.endpoints.runs import AsyncRun, RunApi, RunHandle, compute_deadline
 from warrener.client.requests import build_raw_submission
 from warrener.core.errors import ConflictError, NotFoundError, TaskFailedError
@@ -54,17 +55,21 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         """
         from warrener.client.remote_function import prepare_call
 
-        call = prepare_call(function, args, kwargs or {}, key=key, once=once, task=task)
+        return await self.store_prepared_call(prepare_call(function, args, kwargs or {}, key=key, once=once, task=task))
+
+    async def store_prepared_call(self, call: PreparedCall) -> CallHandle:
+        """Do the second half of `submit_call`, whose arguments have been checked and encoded already."""
         run = await self._store_call(call)
+        warn_of_lowered_priority(run)
         if not run.new and run.note:
             raise ConflictError(
-                f"the key {key!r} belongs to run {run.id}, which has another function, other arguments or other "
+                f"the key {run.key!r} belongs to run {run.id}, which has another function, other arguments or other "
                 "options, so this call was not stored; give each call its own key"
             )
         return self._create_call(AsyncCall(self, run, call.function))
 
     async def get_call(self, call: str) -> CallHandle:
-        """Return the handle for a call that any process has made, given its full ID.
+        """Return the handle for a call that any process has made, given its full ID. It follows the call's reruns.
 
         Raises:
             NotFoundError: If there is no such call.
@@ -76,7 +81,9 @@ class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
         found = await self.get_status(call, max_tasks=0)
         if (function := RemoteFunction.find(await self._load_run_definition(found))) is None:
             raise NotFoundError(f"{call} is a run of {found.workflow}, and not a call; use get_run")
-        return self._create_call(AsyncCall(self, SubmittedRun(id=found.id, key=found.key, new=False), function))
+        handle = AsyncCall(self, SubmittedRun(id=found.id, key=found.key, new=False), function)
+        handle._follow(found)  # noqa: SLF001 - this module is part of the client
+        return self._create_call(handle)
 
     async def _store_call(self, call: PreparedCall) -> SubmittedRun:
         """Submit a call in a request of its own."""
@@ -99,7 +106,7 @@ class AsyncCall:
     """A handle for a stored call. It holds no connection, and the call continues without it.
 
     Attributes:
-        id: The ID of the call, which is also that of its run.
+        id: The ID of the call, which is also that of its run. After a rerun, the methods describe that.
         new: Whether this submission has stored the call. It is false if its key had been used before.
     """
 
@@ -114,23 +121,41 @@ class AsyncCall:
     def __repr__(self) -> str:
         return f"AsyncCall({self.id!r})"
 
+    def _follow(self, status: RunDetailView) -> bool:
+        """Refer to the latest run of the call's chain, and return whether that is another one than before."""
+        if status.latest_run in (None, self._run.id):
+            return False
+        latest = SubmittedRun(id=status.latest_run, key=status.key, new=False)
+        self._run = AsyncRun(self._client, self._connection, latest)
+        return True
+
+    async def status(self) -> RunDetailView:
+        """Return the current state of the call's latest run."""
+        status = await self._run.status()
+        return await self._run.status() if self._follow(status) else status
+
     async def state(self) -> str:
         """Return `waiting`, `running`, `succeeded`, `failed` or `cancelled`.
 
         A waiting call that no running worker could take, perhaps because of a wrong name, is `no_worker` instead.
         """
-        detail = await self._run.status()
+        detail = await self.status()
         if detail.is_finished:
             return detail.state if detail.state in ("succeeded", "cancelled") else "failed"
         if any(task.state == "running" for task in detail.tasks):
             return "running"
-        reason = (
-            (await self._run.explain()).wait_reason if any(task.state == "ready" for task in detail.tasks) else None
-        )
+        may_be_stuck = any(task.state in ("ready", "waiting") for task in detail.tasks)
+        reason = (await self._run.explain()).wait_reason if may_be_stuck else None
         return "no_worker" if reason is not None and reason.is_stuck else "waiting"
+
+    async def progress(self) -> tuple[float | None, str] | None:
+        """Return the fraction and the message that the running call has last passed to `warrener.progress`, if any."""
+        reported = next((task.progress for task in (await self.status()).tasks), None)
+        return None if reported is None or reported.is_waiting else (reported.fraction, reported.message)
 
     async def wait_reason(self) -> str:
         """Return what the call is waiting for, as `warrener why` says it, or an empty string."""
+        await self.status()
         reason = (await self._run.explain()).wait_reason
         return "" if reason is None else reason.explanation
 
@@ -144,7 +169,10 @@ class AsyncCall:
             TaskFailedError: If the call has failed or was cancelled. Its `__cause__` is the function's exception.
             TimeoutError: If the call has not ended in time. It is not cancelled.
         """
-        result = await self._run._wait_for_result(compute_deadline(timeout), outputs=True)  # noqa: SLF001
+        deadline = compute_deadline(timeout)
+        result = await self._run._wait_for_result(deadline, outputs=True)  # noqa: SLF001
+        while result is not None and result.state in ("failed", "cancelled") and self._follow(await self._run.status()):
+            result = await self._run._wait_for_result(deadline, outputs=True)  # noqa: SLF001
         if result is None:
             message = f"timed out while call {self.id} has not ended; the call was not cancelled."
             raise TimeoutError(f"{message} {await self.wait_reason()}".strip())
@@ -163,7 +191,7 @@ class AsyncCall:
 
     async def logs(self, *, stream: Literal["stdout", "stderr"] | None = None) -> str:
         """Return what the latest attempt has printed so far, by default to both streams."""
-        return await self._client.get_logs(self.id, self._function.task, stream=stream)
+        return await self._client.get_logs((await self.status()).id, self._function.task, stream=stream)
 
     async def cancel(self) -> bool:
         """Request the cancellation of the call. Return False if it has ended already."""
@@ -172,6 +200,13 @@ class AsyncCall:
         except ConflictError:
             return False
         return True
+
+
+def warn_of_lowered_priority(run: SubmittedRun) -> None:
+    """Say that a new call has got a lower priority than it has asked for. Python shows each such warning once."""
+    for line in run.note.splitlines() if run.new else ():
+        if line.startswith("priority "):
+            warnings.warn(line, RuntimeWarning, stacklevel=1)
 
 
 async def read_call_value(client: RunApi[Any], function: RemoteFunction, result: RunResult) -> Any:

@@ -10,7 +10,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -508,6 +508,13 @@ def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> An
     if function is not None and get_tag(node) in ("data", "parameter") and "as" not in node:
         node = {**node, "as": describe_type(get_field_types(function).get(name))}
     return decoder.decode_definition(node)
+
+
+def decode_parameters(function: Any, nodes: Mapping[str, Any], decoder: Decoder) -> dict[str, Any]:
+    """Return the arguments that the definition of a workflow has for a function."""
+    return {
+        name: decode_argument(function, name, node, decoder) for name, node in nodes.items() if not _is_left_out(node)
+    }
 
 
 def add_changes(result: Any, changes: list[Any]) -> Any:

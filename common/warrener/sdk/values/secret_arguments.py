@@ -212,7 +212,7 @@ def has_secrets(body: Mapping[str, Any]) -> bool:
 
 def list_parameter_keys(body: Mapping[str, Any]) -> list[str]:
     """Return the sealed keys of the encrypted parameters in a rendered spec."""
-    text = json.dumps(body.get("kwargs")) if body.get("is_workflow_function") else ""
+    text = json.dumps(body.get("kwargs") or body.get("args")) if body.get("is_workflow_function") else ""
     return [*dict.fromkeys(key for key, _ in ENCRYPTED_TEXT_PATTERN.findall(text))][:_MAX_KEYS]
 
 
@@ -230,15 +230,15 @@ def reveal(body: Mapping[str, Any], keys: Iterable[str] | None = None) -> Reveal
     if not has_secrets(body):
         return Revealed(body, [])
     revealed = dict(body)
+    field = "kwargs" if body.get("kwargs") else "args"
     try:
         if body.get("is_workflow_function"):
             masks: list[str] = []
-            revealed["kwargs"] = _decrypt_texts(body["kwargs"], keys, masks)
+            revealed[field] = _decrypt_texts(body[field], keys, masks)
         elif body.get(SECRET_WORDS):
             words, masks = _open(revealed.pop(SECRET_WORDS), keys)
             revealed["argv"] = [_insert_words(text, words) for text in body["argv"]]
         else:
-            field = "kwargs" if body.get("kwargs") else "args"
             arguments = dict(body[field])
             real, masks = _open(arguments.pop(SECRETS_ARGUMENT), keys)
             revealed[field] = {**arguments, **real}

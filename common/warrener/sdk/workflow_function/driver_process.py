@@ -67,6 +67,7 @@ from warrener.sdk.workflow_function.driver import Driver
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
 from warrener.sdk.workflow_function.function_effects import FunctionEffects
 from warrener.sdk.workflow_function.omitted_calls import CallLog
+from warrener.sdk.workflow_function.streams import StreamSilencer, flush_streams
 
 if TYPE_CHECKING:
     from warrener.sdk.introspection.changing_values import Reading
@@ -95,8 +96,7 @@ class DriverProcess:
         self._replies = open(os.open(os.path.join(directory, REPLIES_PIPE), os.O_RDWR), "wb")  # noqa: SIM115
         with open(os.path.join(request["code"], CATALOG_FILE), "rb") as file:
             self._catalog = json.load(file)
-        self._streams = (os.dup(1), os.dup(2))
-        self._is_muted = False
+        self._silencer = StreamSilencer()
         self._values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"],
             next(iter(request["state_keys"]), ""),
@@ -282,12 +282,7 @@ class DriverProcess:
     def set_replaying(self, *, is_replaying: bool) -> None:
         if self._effects is not None:
             self._effects.is_replaying = is_replaying
-        if is_replaying != self._is_muted:  # The earlier process has printed the same lines.
-            _flush_streams()
-            self._is_muted = is_replaying
-            with open(os.devnull, "wb") as null:
-                for number, original in enumerate(self._streams, 1):
-                    os.dup2(null.fileno() if is_replaying else original, number)
+        self._silencer.set_silent(is_silent=is_replaying)
 
     def is_safe_to_replay(self) -> bool:
         assert self._effects is not None
@@ -315,7 +310,8 @@ class DriverProcess:
         self._exchange({"fetch": node, "sources": [source]})
 
     def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
-        self._exchange({"deliver": paths, "outputs": outputs, "sources": sources, "is_replaying": self._is_muted})
+        is_replaying = self._silencer.is_silent
+        self._exchange({"deliver": paths, "outputs": outputs, "sources": sources, "is_replaying": is_replaying})
 
     def match_outputs(self, source: Source, pattern: str) -> list[str]:
         return list(self._exchange({"match": pattern, "sources": [source]})["paths"])
@@ -367,8 +363,8 @@ class DriverProcess:
             _exit()
 
     def _exchange(self, message: dict[str, Any]) -> dict[str, Any]:
-        _flush_streams()
-        _wait_for_log(self._streams)
+        flush_streams()
+        _wait_for_log(self._silencer.originals)
         os.read(self._acquire, 1)
         try:
             line = json.dumps(message, separators=(",", ":")).encode() + b"\n"
@@ -393,12 +389,6 @@ def _exit() -> NoReturn:
         with suppress(Exception), unwatched():
             util._run_finalizers(0)  # noqa: SLF001 - they remove the semaphores of locks and queues
     os._exit(0)
-
-
-def _flush_streams() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(Exception):
-            stream.flush()
 
 
 def _wait_for_log(pipes: Sequence[int]) -> None:

@@ -190,6 +190,7 @@ class FieldBuilder:
         units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
         return drop_empty({
             **{name: to_json(get(name)) for name in ("timeout", "priority", "deadline", "task_class", "rate_limit")},
+            "delay": to_json(get("delay")),
             "retries": to_json(_name_exception_classes(get("retries"))),
             "on_lost": get("on_lost"),
             "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},

@@ -9,9 +9,12 @@ processes.py     the shared process and the isolated ones, also for the workers 
 subprocesses.py  starts and kills a process, and exchanges messages with it
 log_pipes.py     reads what a process writes to its descriptors
 call_files.py    moves the large values of a call to and from the run's store
+workflow_turns.py  the turns of the workflows that have the option `worker`
 
 In the processes of the functions:
 
 app_process.py   converts the arguments, results and exceptions
+call_starts.py   surrounds a function with hooks, a soft timeout, and the closing of Django's connections
+workflow_host.py executes the function of such a workflow
 registry.py      finds the functions in the user's modules
 """

@@ -72,7 +72,11 @@ class CodeVersion:
     @cached_property
     def processes(self) -> WorkerProcesses:
         """The processes with this version. They belong to the event loop that first uses them."""
-        return WorkerProcesses(lambda is_isolated: self._start(is_isolated=is_isolated), self._first)
+        processes = WorkerProcesses(lambda is_isolated: self._start(is_isolated=is_isolated), self._first)
+        if all(traits.isolate for traits in self.functions.values()):
+            processes.replace_shared()
+            processes.start_idle()
+        return processes
 
     @property
     def apps(self) -> list[str]:
@@ -123,6 +127,7 @@ class AppCode:
 
     async def __aenter__(self) -> None:
         self._users += 1
+        _ = self.version.processes  # This starts them.
 
     async def __aexit__(self, *_: object) -> None:
         """End all processes, unless another worker still uses them."""
@@ -158,6 +163,7 @@ class AppCode:
                 )
             undo.pop_all()
         old, self.version = self.version, new
+        _ = new.processes
         self._retiring[old] = asyncio.create_task(self._retire(old))
         log.info("restarted the functions", apps=new.apps)
 

@@ -10,6 +10,7 @@ the common fields, a request has:
     state_keys     see `warrener.sdk.state_encryption`
     masks          the secrets among the arguments
     is_item        whether the call is an item of a map
+    entries        only for a turn of a workflow, with `replayed`; see `workflow_turns.py`
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from warrener.core.concurrency import get_loop_factory
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
@@ -41,15 +42,22 @@ from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore, build_reference
-from warrener.sdk.task_process.job import bind_positional
+from warrener.sdk.task_process.job import bind_positional, decode_parameters
 from warrener.sdk.values.call_results import capture_copy, encode_result
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.worker import results
+from warrener.worker.functions.call_starts import prepare_start
 from warrener.worker.functions.kept_sources import import_kept_sources
 from warrener.worker.functions.registry import RegisteredFunction, load_functions
 
+if TYPE_CHECKING:
+    from warrener.worker.functions.workflow_host import WorkflowHost
+
 _EXCEPTION_BYTES = MAX_OUTPUT_BYTES // 2
 """How much of the exception of a call from a client is inline, so that it needs no store."""
+_stop_signals: list[int] = []
+_workflows: list[WorkflowHost] = []
+"""The latest workflow function that this process has started."""
 
 
 class _Call(ServedCall):
@@ -61,13 +69,19 @@ class _Call(ServedCall):
         super().__init__(channel, number, request)
         self._functions = functions
         self._body: dict[str, Any] = request["body"]
+        self._earlier_signals = len(_stop_signals)
 
     def load(self) -> Callable[[], Any]:
         body = self._body
         function = self._functions.get(body["function"])
         if function is None:  # A module that it has imported late has changed.
             raise TaskFailedError(FailureCause.REJECTED, f"{body['function']} has been removed; restart the worker")
-        kwargs = self._decode_arguments() if body.get("is_encoded") else body.get("args", {})
+        if (function.workflow is not None) != ("entries" in self.request):
+            kinds = ("a task", "a workflow") if function.workflow is None else ("a workflow", "a task")
+            raise TaskFailedError(FailureCause.REJECTED, f"{function.name} is {kinds[0]}, but was called as {kinds[1]}")
+        if _workflows and not _workflows[0].has_ended:  # The worker sends nothing else to its process.
+            return partial(_workflows[0].exchange, self.request)
+        kwargs = self._decode_arguments(function) if body.get("is_encoded") else body.get("args", {})
         args: Sequence[Any] = ()
         if body.get("has_json_result"):
             function.check_options(body.get("given_options", ()))
@@ -75,10 +89,17 @@ class _Call(ServedCall):
         elif body.get("is_encoded"):
             args = bind_positional(function.call, function.code, kwargs)
         function.check_arguments(args, kwargs)
-        return partial(function.call, *args, **kwargs)
+        if function.workflow is not None:
+            from warrener.worker.functions.workflow_host import WorkflowHost
+
+            _workflows[:] = [WorkflowHost(function.workflow, args, kwargs, self.request)]
+            return partial(_workflows[0].exchange, self.request)
+        return prepare_start(function, self.request["run"], args, kwargs)
 
     def encode_result(self, result: Any) -> Any:
         body = self._body
+        if "entries" in self.request:
+            return result
         if body.get("has_json_result") or not body.get("is_encoded"):
             return self._encode_json(result)
         store = self._open_store("results")
@@ -95,14 +116,18 @@ class _Call(ServedCall):
         failure = results.build_failure_from_error(error, 0.0)
         answer: dict[str, Any] = {"error": failure.message, "cause": failure.cause, "exit_code": failure.exit_code}
         answer["blames_host"] = failure.blames_host
+        has_stopped_child = getattr(error, "returncode", None) in (-signal.SIGTERM, 128 + signal.SIGTERM)
+        answer["was_signalled"] = has_stopped_child or len(_stop_signals) > self._earlier_signals
         if "directory" in self.request and isinstance(error, Exception) and not isinstance(error, TaskFailedError):
             encoder = self._create_encoder(self._open_store(f"results/{FAILURE_DIR}"))
             limit = INLINE_ITEM_BYTES if "reference" in self._body else _EXCEPTION_BYTES
             text = results.format_traceback_for_log(failure.message)
             answer["exception"] = encode_exception(error, text, encoder, limit=limit, secrets=self.request["masks"])
+            if self._functions[self._body["function"]].is_dispatcher:  # Retries depend on the exception that it wraps.
+                answer["exception"]["classes"] += getattr(error, "wrapped_classes", ())
         return answer, ""  # The worker adds the traceback in the message to the log.
 
-    def _decode_arguments(self) -> dict[str, Any]:
+    def _decode_arguments(self, function: RegisteredFunction) -> dict[str, Any]:
         request = self.request
         add_keys(request["state_keys"])
         decoder = Decoder(
@@ -113,6 +138,8 @@ class _Call(ServedCall):
         )
         try:
             nodes = drop_hidden_arguments(self._body.get("args", {}))
+            if self._body.get("has_parameters"):
+                return decode_parameters(function.call, nodes, decoder)
             return {name: decoder.decode(node) for name, node in nodes.items()}
         except SerializationError as error:
             raise TaskFailedError(FailureCause.REJECTED, f"{self._body['function']}: {error}") from None
@@ -147,7 +174,7 @@ def main() -> None:
     sys.argv[:] = options["argv"]
     set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
     # A supervisor may signal all processes of a service. The worker lets the calls end, and then stops this one.
-    signal.signal(signal.SIGTERM, lambda *_: None)
+    signal.signal(signal.SIGTERM, lambda number, _: _stop_signals.append(number))
     os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))
     import_kept_sources()
     try:

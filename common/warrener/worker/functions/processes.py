@@ -15,12 +15,14 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Literal
 
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.model.attempt_progress import sanitize_progress_message, update_progress
+from warrener.model.call_tokens import format_call_token
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 
 IDLE_TIMEOUT_S = 60.0
-"""How long the process of an isolated call is kept for the next one."""
+"""How long the process of an isolated call is kept for the next one. The last such process is always kept."""
 MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 """Such a process is replaced when it has grown by more than this since its first call."""
 CANCEL_TIMEOUT_S = 3.0
@@ -33,6 +35,7 @@ Answer = dict[str, Any]
 class _ActiveCall:
     assignment: AssignedAttempt
     answer: asyncio.Future[Answer | ProcessDiedError]
+    is_abandoned: bool = False
 
 
 class CallProcess:
@@ -48,6 +51,7 @@ class CallProcess:
         self._numbers = count()
         self._unsent: list[dict[str, Any]] = []
         self._is_connected = False
+        self._is_retired = False
         self._reader = asyncio.create_task(self._read_messages())
 
     @property
@@ -77,6 +81,12 @@ class CallProcess:
         await self.subprocess.stop()
         await asyncio.wait([self._reader])
 
+    def retire(self) -> None:
+        """Kill the process as soon as it has no calls but the stopped ones whose threads cannot be ended."""
+        self._is_retired = True
+        if all(call.is_abandoned for call in self._calls.values()):
+            self.subprocess.kill()
+
     async def _cancel(self, number: int, *, is_async: bool) -> None:
         call = self._calls[number]
         call.answer = asyncio.get_running_loop().create_future()
@@ -86,6 +96,9 @@ class CallProcess:
         if not call.answer.done():
             lingering = call.assignment.lingering_thread = Future()
             call.answer.add_done_callback(lambda _: lingering.set_result(None))
+            call.is_abandoned = True
+            if self._is_retired:
+                self.retire()
 
     def _send(self, message: dict[str, Any]) -> None:
         self._unsent.append(message)
@@ -129,6 +142,8 @@ class CallProcess:
             assignment.duration_s = message.get("seconds")
             self.subprocess.log_pipes.drain()
             self._end(message["id"], message["answer"])
+            if self._is_retired:
+                self.retire()
         elif "started" in message:
             assignment.timeout_start_s = min(assignment.timeout_start_s, asyncio.get_running_loop().time())
         elif "stream" in message:
@@ -150,6 +165,28 @@ class CallProcess:
             for call in self._calls.values():
                 text = _redact(call.assignment, text)
             assignment.log(stream, text, missing_bytes)
+
+
+def prepare_request(assignment: AssignedAttempt, request: dict[str, Any], *, is_isolated: bool) -> None:
+    """Add the fields that every request has. The attempt's timeout then waits for the process to start the call."""
+    dispatch = assignment.dispatch
+    request["run"] = dispatch.chain_id
+    request["token"] = dispatch.run_signature and format_call_token(dispatch.run, dispatch.run_signature)
+    request["last_progress"] = dispatch.progress
+    request["has_timeout"] = dispatch.timeout_s is not None
+    request["is_isolated"] = is_isolated
+    assignment.timeout_start_s = math.inf
+
+
+def get_result(answer: Answer) -> Any:
+    """Return the result in an answer from `app_process.py`, or raise its `TaskFailedError`."""
+    if "error" not in answer:
+        return answer["result"]
+    failure = TaskFailedError(
+        FailureCause(answer["cause"]), answer["error"], exit_code=answer["exit_code"], blames_host=answer["blames_host"]
+    )
+    failure.exception = answer.get("exception")
+    raise failure
 
 
 def _redact(assignment: AssignedAttempt, text: str) -> str:
@@ -174,22 +211,27 @@ class WorkerProcesses:
         self, assignment: AssignedAttempt, request: dict[str, Any], *, is_async: bool, is_isolated: bool
     ) -> Answer:
         """Make a call, and return its answer. Raise `ProcessDiedError` if its process ends first."""
-        dispatch = assignment.dispatch
-        request["run"] = dispatch.run
-        request["last_progress"] = dispatch.progress
-        request["has_timeout"] = dispatch.timeout_s is not None
-        request["is_isolated"] = is_isolated
-        assignment.timeout_start_s = math.inf  # Importing does not count.
+        prepare_request(assignment, request, is_isolated=is_isolated)
         if is_isolated:
-            process = self._take_idle() or self._add_process(is_isolated=True)
+            process = self.take_isolated()
             answer = await process.call(assignment, request, is_async=is_async)
-            self._keep_idle(process)
+            self.keep_idle(process)
             return answer
         if self._shared is None or not self._shared.is_usable:
             self._shared = self._add_process(is_isolated=False)
         if self._shared.has_imported:  # Another call may keep the process from starting this one.
             assignment.timeout_start_s = asyncio.get_running_loop().time()
         return await self._shared.call(assignment, request, is_async=is_async)
+
+    def start_idle(self) -> None:
+        """Start a process for the next isolated call, so that this need not wait for the imports."""
+        self._idle.append(self._add_process(is_isolated=True))
+
+    def replace_shared(self) -> None:
+        """Give later calls a new shared process, and end the present one when its other calls have ended."""
+        if self._shared is not None:
+            self._shared.retire()
+        self._shared = None
 
     async def stop(self) -> None:
         """End all processes."""
@@ -200,17 +242,18 @@ class WorkerProcesses:
         self._all.append(CallProcess(self._start(is_isolated)))
         return self._all[-1]
 
-    def _take_idle(self) -> CallProcess | None:
-        """Return an idle process that is still alive, so that a new call is not blamed for an earlier crash."""
+    def take_isolated(self) -> CallProcess:
+        """Return an idle process or a new one. It is alive, so that a new call is not blamed for an earlier crash."""
         while self._idle:
             process = self._idle.pop()
             if process.idle_timer is not None:
                 process.idle_timer.cancel()
             if process.is_usable:
                 return process
-        return None
+        return self._add_process(is_isolated=True)
 
-    def _keep_idle(self, process: CallProcess) -> None:
+    def keep_idle(self, process: CallProcess) -> None:
+        """Keep the result of `take_isolated` for a later call, unless it has grown too much."""
         size_bytes = process.subprocess.read_memory_bytes()
         process.first_bytes = process.first_bytes or size_bytes
         if size_bytes - process.first_bytes > MAX_MEMORY_GROWTH_BYTES:
@@ -220,5 +263,6 @@ class WorkerProcesses:
             process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._expire, process)
 
     def _expire(self, process: CallProcess) -> None:
-        self._idle.remove(process)
-        process.subprocess.kill()
+        if len(self._idle) > 1:
+            self._idle.remove(process)
+            process.subprocess.kill()

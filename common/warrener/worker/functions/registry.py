@@ -1,4 +1,4 @@
-"""Finds the tasks that have the option `worker` in the modules of `--app MODULE[:WORKER]`.
+"""Finds the tasks and the workflows that have the option `worker` in the modules of `--app MODULE[:WORKER]`.
 
 Only these functions can be called, and a message never causes a module to be imported.
 """
@@ -14,21 +14,35 @@ from types import ModuleType
 from typing import Any
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.formats.durations import parse_duration
 from warrener.formats.names import NAME_RULE
 from warrener.model.ids import is_valid_name, sanitize_name
-from warrener.sdk.decorators import TaskFunction
+from warrener.sdk.decorators import TaskFunction, WorkflowFunction
+from warrener.sdk.django_sites import set_up_django
 from warrener.sdk.introspection.signatures import read_signature
+
+WorkerFunction = TaskFunction[..., Any] | WorkflowFunction[..., Any]
 
 _PROTECTIVE_OPTIONS = ("once", "on_lost", "rate_limit", "limits")
 
 
 class RegisteredFunction:
-    """A function of a worker."""
+    """A task or a workflow of a worker.
 
-    def __init__(self, name: str, task: TaskFunction[..., Any]) -> None:
+    Attributes:
+        call: The undecorated function.
+        path: Its module and its name.
+        workflow: The decorated function, if it is a workflow.
+    """
+
+    def __init__(self, name: str, task: WorkerFunction, *, is_isolated: bool = False) -> None:
         self.name = name
         self.call = task.function
-        self.isolate = bool(task.settings.get("isolate"))
+        self.path = f"{task.__module__}.{task.__name__}"
+        self.workflow = task if isinstance(task, WorkflowFunction) else None
+        self.is_dispatcher = getattr(task, "is_dispatcher", False)
+        self.soft_timeout_s = _parse_soft_timeout(task)
+        self.isolate = is_isolated or bool(task.settings.get("isolate") or self.soft_timeout_s or self.workflow)
         self.is_async = task.is_async
         options: Mapping[str, Any] = task.settings
         self._protections = {
@@ -76,17 +90,43 @@ def load_functions(references: Sequence[str]) -> dict[str, RegisteredFunction]:
         name, _, wanted = text.partition(":")
         if not name:
             raise InvalidSettingsError(f"--app {text!r} names no module; write --app MODULE or --app MODULE:WORKER")
-        tasks = [item for item in [*vars(_import_app_module(name, text)).values()] if isinstance(item, TaskFunction)]
+        module = _import_app_module(name, text)
+        # The module of a framework finds the functions itself. They run as in a prefork pool.
+        list_site_functions = getattr(module, "list_site_functions", None)
+        found = [*vars(module).values()] if list_site_functions is None else list_site_functions()
+        tasks = [item for item in found if issubclass(type(item), (TaskFunction, WorkflowFunction))]
         if not (selected := [task for task in tasks if (app := task.settings.get("worker")) and wanted in ("", app)]):
+            if list_site_functions is not None:
+                raise InvalidSettingsError(_describe_missing_worker(wanted, tasks))
             decorator = f'@task(worker="{wanted or _suggest_app_name(name)}")'
             raise InvalidSettingsError(f"--app {text}: {name} has no top-level function with {decorator}; add one")
         for task in selected:
             if not is_valid_name(app := str(task.settings["worker"])):
                 raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
-            new = RegisteredFunction(f"{app}.{task.__name__}", task)
-            if functions.setdefault(new.name, new).call is not task.function:
-                raise InvalidSettingsError(f"two functions are named {new.name}; rename one of them")
+            new = RegisteredFunction(f"{app}.{task.__name__}", task, is_isolated=bool(list_site_functions))
+            if (known := functions.setdefault(new.name, new)).call is not task.function:
+                raise InvalidSettingsError(
+                    f"two functions are named {new.name}: {known.path} and {new.path}; rename one of them, or give it "
+                    "another worker"
+                )
     return functions
+
+
+def _describe_missing_worker(wanted: str, tasks: Sequence[WorkerFunction]) -> str:
+    if known := sorted({app for task in tasks if (app := task.settings.get("worker"))}):
+        return f"the site has no queue or worker named {wanted}, only {', '.join(known)}"
+    return (
+        'the site has no tasks for Warrener; decorate functions in an app\'s tasks.py with @task(worker="default"), '
+        "or add Warrener's backend to the setting TASKS"
+    )
+
+
+def _parse_soft_timeout(task: WorkerFunction) -> float | None:
+    value = task.settings.get("soft_timeout")
+    try:
+        return None if value is None else parse_duration(value).total_seconds()
+    except ValueError as error:
+        raise InvalidSettingsError(f"{task.__module__}.{task.__name__}: soft_timeout: {error}") from None
 
 
 def _import_app_module(name: str, text: str) -> ModuleType:
@@ -95,7 +135,10 @@ def _import_app_module(name: str, text: str) -> ModuleType:
             f"--app {text}: expected a module name, as in `import`: {_suggest_app_name(Path(name).stem)}"
         )
     try:
+        set_up_django()
         return import_module(name)
+    except InvalidSettingsError:
+        raise
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(f"{error.name}.")):
             raise InvalidSettingsError(

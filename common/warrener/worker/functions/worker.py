@@ -7,7 +7,10 @@ import difflib
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from typing import Any
+
+import structlog
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
@@ -15,14 +18,17 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system.host import count_cpus
 from warrener.files.run_files import SiteFiles
 from warrener.formats.json_utils import Json
-from warrener.model.ids import TaskRef
+from warrener.model.ids import AttemptRef, TaskRef
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.app_code import AppCode, CodeVersion
 from warrener.worker.functions.call_files import CallFiles
-from warrener.worker.functions.processes import Answer
+from warrener.worker.functions.processes import Answer, get_result
 from warrener.worker.functions.subprocesses import ProcessDiedError
+from warrener.worker.functions.workflow_turns import WorkflowTurns
+
+log = structlog.get_logger("warrener.worker")
 
 _FORCED_ISOLATION_NOTE = "workers crashed during earlier attempts, so this attempt ran in its own process"
 _MAX_REMEMBERED_TASKS = 1_000
@@ -65,7 +71,7 @@ class Worker:
         # Whoever may submit to a server for one machine can also run any command there, unless that has a sandbox.
         trusts_callers = settings.has_memory_broker and not settings.sandbox
         async with self.code, open_site_files(settings, get_site(settings)) as stores:
-            executor = FunctionCallExecutor(self, stores, trusts_callers=trusts_callers)
+            executor = FunctionCallExecutor(self, stores, trusts_callers=trusts_callers, slots=settings.slots)
             await run_worker(settings, broker, executor, apps=(self.app,))
 
 
@@ -76,11 +82,18 @@ class FunctionCallExecutor:
         worker: The worker.
         stores: Has the large values. The default is the store in the worker's site directory.
         trusts_callers: Whether to load the pickles among the arguments from clients, which can run any code.
+        slots: The worker's slots. If only the threads of stopped calls hold them, their process is replaced.
     """
 
     kind = TaskKind.CALL
 
-    def __init__(self, worker: Worker, stores: SiteFiles | None = None, *, trusts_callers: bool = False) -> None:
+    def __init__(
+        self, worker: Worker, stores: SiteFiles | None = None, *, trusts_callers: bool = False, slots: float = math.inf
+    ) -> None:
+        self._slots = slots
+        self._turns = WorkflowTurns()
+        self._abandoned: dict[Future[Any], int] = {}
+        """The slots of each thread that still runs although its call was stopped."""
         self._worker = worker
         self._prefix = f"{worker.app}."
         self._stores = stores
@@ -92,12 +105,19 @@ class FunctionCallExecutor:
         await self._worker.code.restart()
         return self._worker.functions
 
+    def list_drivers(self) -> list[AttemptRef]:
+        return self._turns.list_waiting()
+
+    def drop_driver(self, turn: AttemptRef) -> None:
+        self._turns.drop(turn)
+
     async def execute(self, assignment: AssignedAttempt) -> Json:
         version = self._worker.code.version
         body, masks = await assignment.reveal_secrets()
         name = str(body.get("function", ""))
-        if name not in version.functions or not name.startswith(self._prefix):
-            raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(name))
+        is_known = name in version.functions and name.startswith(self._prefix)
+        if not (is_known or self._turns.is_waiting(assignment.ref.task)):
+            raise TaskFailedError(FailureCause.UNKNOWN_FUNCTION, self._format_unknown_function(name))
         if changed := body.get("changed_variables"):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -116,6 +136,17 @@ class FunctionCallExecutor:
             return await self._call(assignment, version, {"body": body})
         finally:
             version.active_calls -= 1
+            if assignment.lingering_thread is not None:
+                self._note_abandoned(assignment.lingering_thread, assignment.dispatch.slots, version)
+
+    def _note_abandoned(self, thread: Future[Any], slots: int, version: CodeVersion) -> None:
+        self._abandoned[thread] = slots
+        thread.add_done_callback(self._abandoned.pop)
+        if sum(self._abandoned.values()) >= self._slots:
+            log.warning(
+                "only stopped calls hold the worker's slots, so their process is replaced", app=self._worker.app
+            )
+            version.processes.replace_shared()
 
     async def _call_with_files(
         self, assignment: AssignedAttempt, version: CodeVersion, body: Mapping[str, Json], masks: list[str]
@@ -131,6 +162,8 @@ class FunctionCallExecutor:
             "masks": masks,
             "is_item": dispatch.is_item,
         }
+        if dispatch.history is not None:
+            return await self._turns.execute(assignment, version, files, request)
         async with files.use():
             if "reference" in body or "code" in body:
                 nodes = drop_hidden_arguments(body.get("args", {}))
@@ -152,17 +185,9 @@ class FunctionCallExecutor:
             if is_isolated:
                 raise
             answer = await self._repeat_alone(assignment, version, request, error)
-        if "error" not in answer:
-            result: Json = answer["result"]
-            return result
-        failure = TaskFailedError(
-            FailureCause(answer["cause"]),
-            answer["error"],
-            exit_code=answer["exit_code"],
-            blames_host=answer["blames_host"],
-        )
-        failure.exception = answer.get("exception")
-        raise failure
+        assignment.was_signalled = answer.get("was_signalled", False)
+        result: Json = get_result(answer)
+        return result
 
     async def _repeat_alone(
         self, assignment: AssignedAttempt, version: CodeVersion, request: dict[str, Any], crash: ProcessDiedError

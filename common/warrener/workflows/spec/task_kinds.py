@@ -733,6 +733,10 @@ class FunctionCallSpec(TaskKindSpec):
     """The options that a call by name has set. It cannot see those of the decorator."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """See `JobSpec.fingerprint`."""
+    has_parameters: SkipJsonSchema[bool] = False
+    """Whether the arguments are the parameters of a workflow, in the form of `JobSpec.kwargs`."""
+    is_workflow_function: SkipJsonSchema[bool] = False
+    """Whether the function is a workflow that its worker executes."""
     # The remaining fields belong to the calls of a workflow function, and let its run start the worker itself.
     reference: SkipJsonSchema[Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX)] | None] = None
     """The function as a job would name it; see `JobSpec.function`."""

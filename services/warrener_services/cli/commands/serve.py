@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
@@ -20,10 +21,12 @@ if TYPE_CHECKING:
     from warrener.config.settings import Settings
 
 
+_DJANGO_APP = "warrener_plugins.django.worker"
 _UP_EPILOG = """
 [bold]Examples[/bold]
   warrener up
   warrener up --app images --slots 4     # with the functions in images.py
+  warrener up --django                   # with the tasks of a Django site
   warrener up --state /tmp/try-it        # keep all state in this directory
 
 A module for --app decorates its functions with @task(worker="images").
@@ -53,6 +56,9 @@ def up(
         list[str] | None,
         typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve the Python functions of this module."),
     ] = None,
+    django: Annotated[
+        bool, typer.Option("--django", help="Also serve the tasks of the site that DJANGO_SETTINGS_MODULE names.")
+    ] = False,
     slots: Annotated[int | None, typer.Option(min=1, help="The number of concurrent tasks of each kind.")] = None,
     state: Annotated[
         Path | None, typer.Option(file_okay=False, help="The state directory. Default: the setting, or the project's.")
@@ -76,7 +82,7 @@ def up(
     select_profile(profile)
     raise typer.Exit(
         run_all_in_one(
-            app or [],
+            [*(app or ()), *(_list_django_apps([]) if django else ())],
             slots=slots,
             state=state,
             verbose=verbose,
@@ -240,6 +246,32 @@ def serve_app(
             f"{module} has the tasks of several workers; choose one, as in {module}:{worker.app}"
         )
     run_service_and_exit("app", worker.serve, settings)
+
+
+@serve.command("django")
+def serve_django(
+    queues: Annotated[
+        list[str] | None, typer.Argument(metavar="[QUEUE]...", help="The queues or workers to serve. Default: all.")
+    ] = None,
+) -> None:
+    """Run the tasks and workflows of the Django site that DJANGO_SETTINGS_MODULE names.
+
+    Run it in the directory of manage.py. Each queue gets up to WARRENER_SLOTS processes.
+
+    Example: DJANGO_SETTINGS_MODULE=portal.settings warrener serve django default mail
+    """
+    from warrener_services.cli.launch.multi_kind_worker import create_multi_kind_worker
+
+    settings = read_cluster_settings()
+    run = create_multi_kind_worker("", _list_django_apps(queues or []), settings.slots)
+    run_service_and_exit("django", run, settings)
+
+
+def _list_django_apps(queues: list[str]) -> list[str]:
+    """Return the values of `--app` for some queues of a Django site, or for all of them."""
+    if find_spec("django") is None:
+        raise InvalidSettingsError("Django is not installed here; install Warrener into the site's environment")
+    return [f"{_DJANGO_APP}:{queue}" for queue in queues] or [_DJANGO_APP]
 
 
 @serve.command()

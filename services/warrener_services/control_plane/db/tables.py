@@ -343,6 +343,7 @@ installation = Table(
     Column("shards", SmallInteger, nullable=False),
     Column("changes", BigInteger),  # The last change number on SQLite. PostgreSQL uses a sequence with this name.
     Column("secrets_public_key", Text),
+    Column("call_token_key", Text),
 )
 
 restore_points = Table(

@@ -239,6 +239,12 @@ def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: date
     policy = task.policy
     until = f"It is waiting until {format_time(task.due_at, now)}"
     resumes_at = task.due_at if task.due_at > now else None
+    if attempts and attempts[-1].cause == FailureCause.UNKNOWN_FUNCTION:
+        text = (
+            f"It is waiting for a release, because {format_one_line(attempts[-1].message or '')}. It starts once "
+            "the worker has new code, and otherwise fails after the setting release_wait, by default 10 min."
+        )
+        return Explanation("Its worker does not have the function", text, is_stuck=True)
     if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
         return Explanation("Will run again", f"{until} {_explain_repeat(task, attempts[-1])}.", resumes_at)
     if task.tries:

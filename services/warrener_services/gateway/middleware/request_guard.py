@@ -26,6 +26,7 @@ from urllib.parse import quote
 from warrener.api.base import attribute_requests_to
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, InvalidRequestError, OverloadedError, UnavailableError
+from warrener.model.call_tokens import CALL_TOKEN_PREFIX
 from warrener.model.ids import is_project_name
 from warrener.model.users import PROJECT_HEADER, USER_HEADER, is_api_token
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
@@ -244,7 +245,7 @@ class RequestGuardMiddleware:
     async def _authenticate_token(self, scope: Scope) -> bool:
         """Return whether a request has a valid token or needs none, and if so, put its caller into the scope."""
         scheme, _, token = get_header(scope, b"authorization").partition(" ")
-        if scheme.lower() != "bearer" or not is_api_token(token):
+        if scheme.lower() != "bearer" or not (is_api_token(token) or token.startswith(CALL_TOKEN_PREFIX)):
             if (accepted := self._tokens.authenticate(scope)) is not None:
                 scope[TOKEN_SCOPE_KEY] = accepted
                 scope[CALLER_SCOPE_KEY] = BUILT_IN_ADMIN

@@ -18,7 +18,9 @@ from weakref import WeakValueDictionary
 from cachetools import LRUCache
 
 from warrener.core.errors import ForbiddenError, UnavailableError
-from warrener.model.users import BUILT_IN_USER, Role, hash_token
+from warrener.model.call_tokens import CALL_TOKEN_PREFIX, verify_call_token
+from warrener.model.ids import RunId
+from warrener.model.users import BUILT_IN_USER, OWNER_SEPARATOR, Role, hash_token
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.context import GatewayContext
@@ -74,13 +76,28 @@ def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: date
     )
 
 
+def _load_calling_run(tx: Transaction, token: str, now: datetime) -> ApiCaller | None:
+    """Return the caller for the token of a call, unless its run has ended or its owner has lost their access."""
+    key = tx.secrets.get_call_token_key()
+    run_id = key and verify_call_token(key, token)
+    run = tx.runs.load([RunId(run_id)]).get(RunId(run_id)) if run_id else None
+    if run is None or run.is_finished:
+        return None
+    account = run.owner.partition(OWNER_SEPARATOR)[0]
+    if tx.users.get(account) is not None:
+        owner = load_caller(tx, account, None, now)
+        if owner is None or not owner.has_role(run.project, Role.LAUNCHER):
+            return None
+    return ApiCaller(run.owner, roles={run.project: Role.SUBMITTER}, limited_to=run.project, calling_run=run.id)
+
+
 def is_fresh(read_at: datetime, now: datetime) -> bool:
     """Return whether a credential that was read at some time can be relied on. The clock may have been set back."""
     return read_at <= now < read_at + CACHE_LIFETIME
 
 
 class ApiTokenAuthenticator:
-    """Looks up API tokens in the database, with a cache."""
+    """Looks up API tokens and the tokens of calls in the database, with a cache."""
 
     def __init__(self, gateway: GatewayContext) -> None:
         self._gateway = gateway
@@ -102,6 +119,8 @@ class ApiTokenAuthenticator:
                 return cached[1]
 
             def read(tx: Transaction) -> ApiCaller | None:
+                if token.startswith(CALL_TOKEN_PREFIX):
+                    return _load_calling_run(tx, token, now)
                 row = tx.tokens.find_by_digest(digest)
                 return None if row is None else load_caller(tx, row.user, row.id, now)
 

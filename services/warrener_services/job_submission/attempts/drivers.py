@@ -15,7 +15,7 @@ import asyncio
 import json
 import math
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -25,32 +25,27 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system.host import get_uptime_s
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, Manifest, overlay
+from warrener.files.manifest import Manifest
 from warrener.files.patterns import PathPatterns
 from warrener.files.run_files import RunFiles
 from warrener.files.workspace import get_job_dir
 from warrener.formats.json_utils import Json
 from warrener.fs.threads import run_in_thread
-from warrener.messages.files import Layer, TaskFiles
 from warrener.messages.turns import HistoryPage
 from warrener.model.ids import AttemptRef, RunId, TaskRef
-from warrener.scheduling.drivers import ReplayReason
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, iter_references
 from warrener.sdk.job_protocol import REPLIES_PIPE, REQUESTS_PIPE
 from warrener.sdk.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobOutputReader
+from warrener.worker.driver_state import RESTART_REPORT, DriverState, log_replay, to_layers
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.stored_values import place_values, select_values, store_values
+from warrener.worker.stored_values import place_values, select_values
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.attempts.logs import JobLogFollower
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.files.job_files import JobFiles
 from warrener_services.job_submission.kinds.functions import FunctionJobs, fetch_callers_values
 
-_REPLAY_NOTES: Mapping[ReplayReason, str] = {
-    "lost": "because its process was lost",
-    "released": "after each sleep, approve or wait_for",
-}
 _LOG_POLL_INTERVAL_S = 0.2
 _MAX_LOG_POLL_INTERVAL_S = 5.0
 """The polls for the output of a turn slow down to this interval as the turn goes on."""
@@ -95,10 +90,7 @@ class _Process:
     def __init__(self) -> None:
         self.assignment: AssignedAttempt | None = None
         """The attempt that has started it."""
-        self.position = 0
-        self.unsent = list[Json]()
-        self.values: dict[str, list[Entry]] = {}
-        """The files of the values that it has stored or has got from its caller, by digest."""
+        self.state = DriverState()
         self.lease_lock = asyncio.Lock()
         """Keeps a late extension of a turn's lease from overwriting what applies after the turn."""
         self.lease_until_s = math.inf
@@ -177,13 +169,10 @@ class DriverProcesses:
         self._active[assignment.ref] = process
         is_kept = False
         try:
-            if page.start <= process.position:
-                new = page.entries[process.position - page.start :]
-                process.unsent += new
-                process.position += len(new)
-            report: dict[str, Json] = {"position": process.position, "has_run": False, "is_kept": True}
-            if page.is_last and process.position == page.start + len(page.entries):
+            if process.state.add_page(page):
                 report = await self._run_turn(assignment, process, page)
+            else:
+                report = process.state.request_more()
             del self._active[assignment.ref]
             if report["is_kept"]:
                 self._lift_lease_soon(process)
@@ -263,11 +252,8 @@ class DriverProcesses:
         if process.assignment is None:
             with translate_os_errors("cannot get the variables of the program that has started the run"):
                 given = await fetch_callers_values(assignment.parse_spec(JobSpec), files)
-                process.values = {entry.digest: [entry] for entry in await files.share(given)}
-            if page.replay_reason is not None:
-                reason = _REPLAY_NOTES[page.replay_reason]
-                note = f"the workflow function is executed again from its start {reason}"
-                assignment.log("stderr", f"note: {note}; finished calls are not repeated\n")
+                process.state.values = {entry.digest: [entry] for entry in await files.share(given)}
+            log_replay(assignment, page)
             directory = self._functions.get_values_dir(assignment.dispatch).parent
             process.started = await self._jobs.start(assignment, partial(process.create_pipes, directory))
             process.log = JobLogFollower(process.started.reader, assignment, process.started.redactor)
@@ -278,8 +264,7 @@ class DriverProcesses:
         assignment.is_suspendable = process.assignment.is_suspendable
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)
-        message = {"entries": process.unsent, "replayed": page.replayed}
-        process.unsent = []
+        message = process.state.start_turn(page)
         try:
             with translate_os_errors("cannot work on the files of the workflow function"):
                 while (reply := await process.exchange(message, partial(_read_log, process))) and "sources" in reply:
@@ -301,7 +286,7 @@ class DriverProcesses:
     ) -> dict[str, Json]:
         """Give a process the stored values of a result, or the outputs of some commands, and return the reply."""
         assert process.assignment is not None
-        view = await files.load(_to_layers(request["sources"]))
+        view = await files.load(to_layers(request["sources"]))
         if "match" in request:
             return {
                 "paths": Manifest(e for e in view.select(request["match"]) if e.kind != "removed").match(
@@ -340,30 +325,20 @@ class DriverProcesses:
     ) -> dict[str, Json]:
         """Turn the last message of a turn into its report, by storing the values and the manifests of its calls."""
         if "turn" not in reply:
-            return {"position": 0, "has_run": False, "is_kept": False}
+            return {**RESTART_REPORT}
         turn = process.started.redactor.withhold_result(reply["turn"])
         if process.started.redactor.is_in_result(turn):
             raise TaskFailedError(FailureCause.REJECTED, SECRET_IN_RESULT_MESSAGE)
         if reply["missed"]:
             await self._functions.check_missed_files(assignment.parse_spec(JobSpec), reply["missed"])
-        await self._store_values(process, files)
-        for call in turn.get("calls", ()):
-            if manifest := await _combine(process, files, call.pop("sources", ()), call.pop("values", ())):
-                call["manifest"] = await files.save(manifest)
-        if "end" in turn and (manifest := await _combine(process, files, (), turn["end"].pop("values", ()))):
-            assignment.files = TaskFiles(await files.save(manifest), manifest.content_digest)
-        return {**turn, "position": process.position, "is_kept": turn.get("is_kept") is True}
 
-    async def _store_values(self, process: _Process, files: RunFiles) -> None:
-        """Move what a process has stored in this turn to the run's store."""
+        async def open_files() -> RunFiles:
+            return files
+
         assert process.assignment is not None
         directory = self._functions.get_values_dir(process.assignment.dispatch)
-        if not directory.exists():
-            return
-        stored: dict[str, list[Entry]] = {}
-        for entry in await store_values(directory, files, self._files.access):
-            stored.setdefault(entry.path.split("/")[1], []).append(entry)
-        process.values |= stored
+        await process.state.store_values(directory, open_files, self._files.access)
+        return await process.state.build_report(assignment, turn, open_files)
 
 
 async def _read_log(process: _Process) -> None:
@@ -374,15 +349,3 @@ async def _read_log(process: _Process) -> None:
         process.log.flush()
         if has_ended or before == process.log.read_bytes:
             return
-
-
-def _to_layers(sources: Iterable[Sequence[Any]]) -> list[Layer]:
-    return [Layer(int(n), str(manifest), is_direct=True) for n, manifest in sources]
-
-
-async def _combine(
-    process: _Process, files: RunFiles, sources: Sequence[Sequence[Any]], values: Iterable[str]
-) -> Manifest:
-    """Return one manifest with the outputs of some tasks, and with some values that a process has stored."""
-    own = Manifest(entry._replace(task=NO_TASK) for digest in values for entry in process.values.get(digest, ()))
-    return overlay([(await files.load(_to_layers(sources))).combine(), own]) if sources else own

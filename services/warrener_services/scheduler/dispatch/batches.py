@@ -26,6 +26,7 @@ from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, list_spec_key
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.model import task_queues
 from warrener.model.attempt_progress import MAX_MESSAGE_LENGTH
+from warrener.model.call_tokens import sign_run
 from warrener.model.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.model.pools import qualify_name
 from warrener.model.resources import ONE_SLOT
@@ -298,6 +299,8 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if not claim:
         app = task_queues.get_queue_app(row.task_queue) or ""
         fields["token"] = tick.config.keys.claims.direct_token(row.attempt_ref, app)
+    if row.kind == TaskKind.CALL:
+        fields["run_signature"] = sign_run(tick.config.keys.claims.call_token_key, row.run)
     if previous_progress:
         fields["progress"] = previous_progress
     fields.update(_iter_context_fields(tick, row))

@@ -48,7 +48,8 @@ def build_grant(tick: Tick, row: TaskRow, worker: WorkerRecord, location: SiteLo
     assert row.instance_id is not None
     keys = tick.config.keys.claims
     # A pickle would let a confined job run code in a long-running worker, outside its container.
-    has_key = row.kind == TaskKind.JOB or (row.policy.is_dynamic and row.pool not in tick.state.fleet.pools.confined)
+    is_in_workflow = row.policy.is_dynamic or row.policy.is_workflow_function
+    has_key = row.kind == TaskKind.JOB or (is_in_workflow and row.pool not in tick.state.fleet.pools.confined)
     return ClaimGrant(
         run=row.run,
         n=row.n,

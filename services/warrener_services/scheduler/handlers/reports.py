@@ -42,6 +42,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
     grow_auto_memory,
     record_suggestion,
     requeue,
+    wait_for_release,
 )
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.files.recreation import handle_missing_files
@@ -190,14 +191,16 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Handle the report of an attempt that does not count against the task's retries, and return whether it was one.
 
-    Such an attempt found its target down, outputs of upstream tasks missing, or inputs that have a cached result, or
-    it was queued for too long.
+    Such an attempt found its target down, its function or outputs of upstream tasks missing, or inputs that have a
+    cached result, or it was queued for too long.
     """
     if report.cause is FailureCause.EXPIRED and expire_queued(tick, row, report.message):
         return True
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
     if report.cause is FailureCause.MISSING and handle_missing_files(tick, row, report):
+        return True
+    if report.cause is FailureCause.UNKNOWN_FUNCTION and wait_for_release(tick, row, report.message):
         return True
     if handle_known_inputs(tick, row, report):
         return True
@@ -250,6 +253,7 @@ def fail_attempt(
     `worker` names the worker that ran the attempt if the row does not.
     """
     worker = row.worker or worker
+    cause = FailureCause.REJECTED if cause is FailureCause.UNKNOWN_FUNCTION else cause  # It has waited long enough.
     if row.state is TaskState.CANCELLING:
         tick.transition(
             row,

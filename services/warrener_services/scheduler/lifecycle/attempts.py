@@ -415,6 +415,7 @@ MAX_REQUEUES = 100
 """A task fails when this many consecutive attempts were lost or never started. The delays total about 90 minutes."""
 _IMMEDIATE_REQUEUES = 3
 _MAX_DELAY_S = 60
+_MAX_RELEASE_CHECK_S = 15
 
 
 def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool = True) -> None:
@@ -443,6 +444,24 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         tick.make_ready(row, TaskTransition.REQUEUE)
     else:
         tick.schedule_attempt(row, TaskTransition.REPEAT, cap_to_start_deadline(tick, row, due_at))
+
+
+def wait_for_release(tick: Tick, row: TaskRow, message: str) -> bool:
+    """Try a call again later, if its worker lacks the function. Return False once it has waited for `release_wait`.
+
+    During a deployment, the processes that make calls often get the new code before the workers.
+    """
+    attempts = reversed(tick.tx.tasks.list_attempts(row.ref))
+    earlier = [*takewhile(lambda attempt: attempt.cause == FailureCause.UNKNOWN_FUNCTION, attempts)]
+    until = (earlier[-1].ended_at if earlier else tick.now) + tick.config.release_wait
+    if tick.now >= until or row.state is TaskState.CANCELLING:
+        return False
+    tick.tasks.mark_dirty(row)
+    row.started_at = None
+    tick.record_attempt(row, TaskTransition.REPEAT, FailureCause.UNKNOWN_FUNCTION, message, has_started=False)
+    due_at = min(until, tick.now + timedelta(seconds=min(2 ** min(len(earlier), 10), _MAX_RELEASE_CHECK_S)))
+    tick.schedule_attempt(row, TaskTransition.REPEAT, cap_to_start_deadline(tick, row, due_at))
+    return True
 
 
 def _may_start_unnoticed(row: TaskRow) -> bool:

@@ -38,6 +38,7 @@ from warrener.scheduling.maps import (
 )
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.item_builder import Steps, build_items
 from warrener.workflows.planning.map_items import (
     MAX_LISTING_BYTES,
@@ -74,6 +75,7 @@ from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
 from warrener_services.scheduler.lifecycle.files.linked_items import load_linked_items
+from warrener_services.scheduler.lifecycle.linked_runs import select_plain_items
 from warrener_services.scheduler.lifecycle.reuse.prechecks import (
     count_before_reuse,
     precheck_items,
@@ -477,13 +479,18 @@ def _precheck(
         active_map.precheck_count = active_map.row.size
         return
     active_map.precheck_count = active_map.row.created + len(items)
-    startable = (
+    startable: Iterable[FutureItem] = (
         _build_future_item(active_map, template, item, upstream_items, offset)
         for offset, (item, upstream_items) in enumerate(items)
         if all(_is_satisfied(*edge) for edge in upstream_items)
     )
     with tick.cpu.step(template.task):
-        precheck_items(tick, active_map, startable)
+        inherited: dict[int, CacheHit | None] = {}
+        if tick.runs.read(template.task.run).continues is not None:
+            candidates = [item for item in startable if "produces" not in item.spec["data"]]
+            inherited = select_plain_items(tick, [item.row for item in candidates]) if candidates else {}
+            startable = [item for item in candidates if item.row.n in inherited]
+        precheck_items(tick, active_map, startable, inherited)
 
 
 def _build_future_item(

@@ -54,6 +54,13 @@ class SecretQueries(BaseQueries):
     def get_public_key(self) -> str | None:
         return self._connection.execute(select(installation.c.secrets_public_key)).scalar()
 
+    def get_call_token_key(self) -> str | None:
+        return self._connection.execute(select(installation.c.call_token_key)).scalar()
+
+    def set_call_token_key(self, key: str) -> None:
+        if self.get_call_token_key() != key:
+            self._connection.execute(update(installation).values(call_token_key=key))
+
     def set_public_key(self, key: str) -> None:
         if self.get_public_key() != key:
             self._connection.execute(update(installation).values(secrets_public_key=key))

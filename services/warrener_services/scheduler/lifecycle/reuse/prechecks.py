@@ -24,7 +24,6 @@ from warrener_services.control_plane.db.rows.tasks import TaskRow
 from warrener_services.control_plane.runs.task_specs import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.dependency_graph import get_dependency_graph
 from warrener_services.scheduler.lifecycle.files.layers import list_layers
-from warrener_services.scheduler.lifecycle.linked_runs import select_plain_items
 from warrener_services.scheduler.lifecycle.reuse.cached_tasks import (
     CachedTask,
     compute_task_trace_id,
@@ -122,15 +121,15 @@ def _precheck(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQ
     return build_full_query(row, body, layers, result)
 
 
-def precheck_items(tick: Tick, active_map: ActiveMap, items: Iterable[FutureItem]) -> None:
-    """Ask whether the traces of some items hold. Their map must wait while it has `awaited_helpers`."""
+def precheck_items(
+    tick: Tick, active_map: ActiveMap, items: Iterable[FutureItem], inherited: Mapping[int, CacheHit | None]
+) -> None:
+    """Ask whether the traces of some items hold. Their map must wait while it has `awaited_helpers`.
+
+    `inherited` has the results that the items of a linked run would take over from their predecessors.
+    """
     tasks: list[tuple[CachedTask, str]] = []
     by_number: dict[int, FutureItem] = {}
-    inherited: dict[int, CacheHit | None] = {}
-    if tick.runs.read(active_map.row.run).continues is not None:
-        items = [item for item in items if "produces" not in item.spec["data"]]
-        inherited = select_plain_items(tick, [item.row for item in items]) if items else {}
-        items = [item for item in items if item.row.n in inherited]
     for item in items:
         row, spec, _ = by_number[item.row.n] = item
         with suppress(TaskFailedError):  # The item reports the error when it starts.

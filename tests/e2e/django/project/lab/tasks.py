@@ -6,6 +6,7 @@ from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 from django.tasks import signals, task
 
+from lab import jobs  # noqa: F401 - the worker finds the tasks of the modules that this one imports
 from lab.models import Sample
 from tests.support.waiting import wait_until_sync
 
@@ -100,3 +101,25 @@ def hang_once(context):
 def log_in(user, password):
     sys.stdout.write(f"logging in with {password}\n")
     raise SampleError(f"{password} has {len(password)} characters")
+
+
+@task(retries={"count": 2, "delay": 0, "on": [SampleError]}, takes_context=True)
+def fail_until(context, attempt, error="SampleError"):
+    if context.attempt < attempt:
+        raise {"SampleError": SampleError, "KeyError": KeyError}[error]("not yet")
+    return context.attempt
+
+
+@task(timeout=0.3)
+def hang():
+    threading.Event().wait()
+
+
+@task(soft_timeout=0.2)
+def hang_softly():
+    threading.Event().wait()
+
+
+@task
+def read_file(name):
+    return Path(name).read_text()

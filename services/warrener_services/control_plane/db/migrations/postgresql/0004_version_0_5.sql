@@ -5,3 +5,6 @@ UPDATE runs SET has_narrow_inputs = TRUE;
 -- The jobs of an earlier run keep seeing only the GPUs that they request.
 ALTER TABLE runs ADD COLUMN requests_gpus BOOLEAN;
 UPDATE runs SET requests_gpus = TRUE;
+
+-- Gateways verify the tokens of calls with this key, which a scheduler stores when it starts.
+ALTER TABLE installation ADD COLUMN call_token_key TEXT;

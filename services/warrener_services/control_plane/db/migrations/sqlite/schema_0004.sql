@@ -238,7 +238,7 @@ CREATE TABLE installation (
     id SMALLINT NOT NULL,
     shards SMALLINT NOT NULL,
     changes BIGINT,
-    secrets_public_key TEXT,
+    secrets_public_key TEXT, call_token_key TEXT,
     PRIMARY KEY (id)
 );
 

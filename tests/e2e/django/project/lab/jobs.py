@@ -1,0 +1,133 @@
+import os
+import signal
+import threading
+import time
+from datetime import date
+from pathlib import Path
+
+from django.db import connection
+
+from lab.models import Sample
+from tests.support.waiting import wait_until_sync
+from warrener import Client, ForbiddenError, SoftTimeoutError, around_calls, progress, shell, task, workflow
+from warrener.sdk.task_run import find_call_token
+
+grown = []
+
+
+@around_calls
+def record_call(call):
+    try:
+        yield
+    except Exception as error:
+        Path(f"{call.id}.hook").write_text(f"{call.function} raised {type(error).__name__}")
+        raise
+    Path(f"{call.id}.hook").write_text(f"{call.function} returned")
+
+
+@task(worker="default")
+def name_of(pk: int) -> str:
+    return Sample.objects.get(pk=pk).name
+
+
+@task(worker="default")
+def describe_process(megabytes=0):
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+    grown.append(b"x" * (megabytes * 2**20))
+    return os.getpid()
+
+
+@task(worker="default")
+def query(*, then_break=False):
+    count = Sample.objects.count()
+    if then_break:
+        connection.connection.close()
+    return count
+
+
+@task(worker="default")
+def hang(name):
+    progress(0.5, "half way")
+    Path(name).touch()
+    threading.Event().wait()
+
+
+@task(worker="default", soft_timeout=0.2)
+def clean_up():
+    try:
+        time.sleep(600)
+    except SoftTimeoutError:
+        return "cleaned up"
+
+
+@task(worker="default")
+def read(name):
+    return Path(name).read_text()
+
+
+@task(worker="default")
+def wait_for_file(name):
+    wait_until_sync(Path(name).exists)
+
+
+@task(worker="default")
+def use_gateway(url):
+    """Use a TCP port without a token, as in a fleet."""
+    with Client(url, token="") as client:
+        child = client.submit_call(double, [21])
+        try:
+            client.create_login_url()
+        except ForbiddenError as error:
+            return child.id, type(error).__name__, find_call_token()
+
+
+@task(worker="default")
+def double(value):
+    return value * 2
+
+
+@task(worker="mail")
+def add(values):
+    return sum(values)
+
+
+@task(worker="default", schedule="0 3 * * *", retries=2)
+def nightly(day: date = date(2027, 1, 2)):
+    return day.year
+
+
+@task
+def without_worker():
+    return 1
+
+
+@workflow(worker="default")
+def chord(count: int, day: date = date(2027, 1, 2)) -> list:
+    return [add(double.map(range(count))), day.year, Sample._meta.db_table]
+
+
+@workflow(worker="default")
+def large(size: int) -> int:
+    text = double("x" * size)
+    return len(double(text + "y"))
+
+
+@workflow(worker="default")
+def interrupted(name: str) -> list:
+    with Path(f"{name}.pids").open("a") as file:
+        file.write(f"{os.getpid()}\n")
+    first = describe_process()
+    wait_for_file(name)
+    return [first, double(1)]
+
+
+@workflow(worker="default")
+def failing(name: str) -> str:
+    return f"{double(2)} {read(name)}"
+
+
+@workflow(worker="default")
+def misuse(*, with_command: bool) -> None:
+    if with_command:
+        shell("true")
+    without_worker()
