@@ -15,6 +15,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.model.ids import new_run_id
 from warrener.sdk.call_hooks import CallInfo, surround_call
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
+from warrener.sdk.task_run import eager_run
 
 _active: list[eager] = []
 
@@ -117,6 +118,7 @@ def make_call(
     start: Callable[..., Any] = function
     if isinstance(function, WorkflowFunction):
         start = function.options(in_process=True).run
+    outer = eager_run.set(call.id)
     try:
         with surround_call(CallInfo(call.name, call.id, args, kwargs)):
             value = start(*args, **kwargs)
@@ -125,6 +127,8 @@ def make_call(
         call.error = error
         if mode.propagate:
             raise
+    finally:
+        eager_run.reset(outer)
     return call
 
 

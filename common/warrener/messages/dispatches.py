@@ -141,7 +141,7 @@ class Dispatch(AttemptScopedModel):
     history: HistoryPage | None = None
     """For a turn of a driver, the part of its run's history that its worker may not have yet."""
     uncounted_attempts: int = Field(default=0, ge=0, le=MAX_INT32)
-    """For a job, by how much `attempt` exceeds the number that users see, which counts only started attempts."""
+    """By how much `attempt` exceeds the number that users see, which counts only started attempts."""
     is_item: bool = False
     """Whether the task does the work of one item of a map. Its result is then stored in a file from a smaller size."""
     is_fast: bool = True

@@ -17,7 +17,7 @@ from importlib import import_module
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
-from warrener.sdk.task_run import find_task_run
+from warrener.sdk.task_run import find_task_attempt, find_task_run
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
@@ -205,10 +205,12 @@ class CurrentRun:
 
     Attributes:
         id: The ID of the run, which is empty if the function is called directly.
+        attempt: In a task, the number of its attempt, which starts at 1.
     """
 
-    def __init__(self, run_id: str, load_state: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, run_id: str, load_state: Callable[[], dict[str, Any]], attempt: int = 1) -> None:
         self.id = run_id
+        self.attempt = attempt
         self._load_state = load_state
 
     @property
@@ -224,7 +226,7 @@ class CurrentRun:
 def current_run() -> CurrentRun:
     """Return the run of the workflow function or the task that is executing."""
     if find_runner() is None and (run_id := find_task_run()):
-        return CurrentRun(run_id, _refuse_state)
+        return CurrentRun(run_id, _refuse_state, find_task_attempt())
     return get_runner().get_run()
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import sys
+from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -10,6 +12,8 @@ if TYPE_CHECKING:
 
 process_run = ""
 """The run of this process's tasks, if they all have the same one."""
+eager_run: ContextVar[str] = ContextVar("warrener_eager_run", default="")
+"""The ID of the call that the eager mode is making."""
 
 
 def find_served_call() -> ServedCall | None:
@@ -22,7 +26,13 @@ def find_served_call() -> ServedCall | None:
 def find_task_run() -> str:
     """Return the ID of the run, or nothing outside a task."""
     call = find_served_call()
-    return process_run if call is None else str(call.request["run"])
+    return eager_run.get() or (process_run if call is None else str(call.request["run"]))
+
+
+def find_task_attempt() -> int:
+    """Return the number of the attempt of the task that is executing."""
+    call = find_served_call()
+    return int(os.environ.get("WARRENER_ATTEMPT", "1") if call is None else call.request["attempt"])
 
 
 def find_call_token() -> str:

@@ -208,6 +208,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
     (up.directory / "images.py").write_text(images)
     (up.directory / "sums.py").write_text(APP)
     (up.directory / "flow.py").write_text(FLOW)
+    up.environment["WARRENER_RELEASE_WAIT"] = "0.2s"
     up.start()
     yield up
     up.kill()

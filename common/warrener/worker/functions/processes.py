@@ -171,6 +171,7 @@ def prepare_request(assignment: AssignedAttempt, request: dict[str, Any], *, is_
     """Add the fields that every request has. The attempt's timeout then waits for the process to start the call."""
     dispatch = assignment.dispatch
     request["run"] = dispatch.chain_id
+    request["attempt"] = dispatch.attempt - dispatch.uncounted_attempts
     request["token"] = dispatch.run_signature and format_call_token(dispatch.run, dispatch.run_signature)
     request["last_progress"] = dispatch.progress
     request["has_timeout"] = dispatch.timeout_s is not None

@@ -326,6 +326,8 @@ def _iter_context_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]
     """Yield the optional fields that a task of any kind can have."""
     if tick.state.crashes.is_isolated_retry(row):
         yield "isolated", True
+    if row.uncounted_attempts:
+        yield "uncounted_attempts", row.uncounted_attempts
     if row.project != DEFAULT_PROJECT:
         yield "project", row.project
     if row.pool in tick.state.fleet.pools.confined:
@@ -341,8 +343,6 @@ def _iter_context_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]
 
 def _iter_job_fields(tick: Tick, row: TaskRow, policy: TaskPolicy) -> Iterator[tuple[str, Json]]:
     """Yield the optional fields of a job whose attempt has this policy."""
-    if row.uncounted_attempts:
-        yield "uncounted_attempts", row.uncounted_attempts
     if policy.auto_memory:
         yield "has_auto_memory", True
     if tick.runs.read(row.run).requests_gpus:

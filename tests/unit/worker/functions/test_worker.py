@@ -195,6 +195,14 @@ def holds_lock(gate):
     ctypes.PyDLL(None).read(pipe, ctypes.create_string_buffer(1), 1)  # PyDLL keeps the interpreter lock.
 
 @task
+def loses_child(): __import__("subprocess").run("kill $$", shell=True, check=True)
+
+@warrener.task(worker="app", isolate=True)
+def is_signalled():
+    __import__("signal").raise_signal(15)
+    raise ValueError("its child has ended")
+
+@task
 def crashes(): os._exit(3)
 """
 
@@ -270,14 +278,47 @@ async def test_only_a_large_result_needs_the_store_of_the_run(call: AppCaller, t
     [
         ("thumbnail", {"size": 1}, "'path' is missing"),
         ("thumbnail", {"path": "a", "colour": 1}, "unknown argument 'colour'"),
-        ("thumbnial", {}, "did you mean app.thumbnail"),
-        ("os.system", {}, "has no function 'os.system'"),
     ],
 )
 async def test_invalid_call_is_rejected_with_reason(call: AppCaller, function: str, args: Any, text: str) -> None:
     with pytest.raises(TaskFailedError, match=text) as caught:
         await call(function, **args)
     assert caught.value.cause is FailureCause.REJECTED
+
+
+@pytest.mark.parametrize(
+    ("function", "text"), [("thumbnial", "did you mean app.thumbnail"), ("os.system", "has no function 'os.system'")]
+)
+async def test_unknown_function_has_its_own_cause(call: AppCaller, function: str, text: str) -> None:
+    with pytest.raises(TaskFailedError, match=text) as caught:
+        await call(function)
+    assert caught.value.cause is FailureCause.UNKNOWN_FUNCTION
+
+
+@pytest.mark.parametrize(
+    ("function", "was_signalled"), [("loses_child", True), ("is_signalled", True), ("leave", False)]
+)
+async def test_failure_after_sigterm_is_marked(call: AppCaller, function: str, *, was_signalled: bool) -> None:
+    with pytest.raises(TaskFailedError):
+        await call(function)
+    assert call.last.was_signalled is was_signalled
+
+
+async def test_process_is_replaced_when_only_stopped_threads_hold_the_slots(
+    call: AppCaller, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(call.executor, "_slots", 2)
+    pids = [await call("pid")]
+    for count in (1, 2):
+        running = asyncio.create_task(call("blocks", **gate.args))
+        await wait_until(lambda count=count: gate.count_starts() == count)
+        stopped = call.last
+        running.cancel()
+        await asyncio.wait([running])
+        pids.append(await call("pid"))
+    assert stopped.lingering_thread is not None
+    await asyncio.wrap_future(stopped.lingering_thread)
+    assert pids[0] == pids[1] != pids[2]
 
 
 @pytest.mark.parametrize(
