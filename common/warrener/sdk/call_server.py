@@ -115,7 +115,8 @@ class Channel:
 class ServedCall:
     """A call that the worker has requested.
 
-    Every request has `run`, `attempt`, `token`, `last_progress`, `is_isolated` and `has_timeout`. A subclass reads the rest.
+    Every request has `run`, `attempt`, `token`, `last_progress`, `is_isolated` and `has_timeout`.
+    A subclass reads the rest.
     """
 
     def __init__(self, channel: Channel, number: int, request: dict[str, Any]) -> None:

@@ -180,6 +180,7 @@ class UpProcess:
 
     def start(self) -> None:
         ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")} | DEBUG_ENV
+        ours["WARRENER_RELEASE_WAIT"] = "0.2s"
         screen = self.directory / "screen"
         with screen.open("wb") as file:
             self._process = subprocess.Popen(
@@ -208,7 +209,6 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
     (up.directory / "images.py").write_text(images)
     (up.directory / "sums.py").write_text(APP)
     (up.directory / "flow.py").write_text(FLOW)
-    up.environment["WARRENER_RELEASE_WAIT"] = "0.2s"
     up.start()
     yield up
     up.kill()
