@@ -144,6 +144,31 @@ def test_sequence_portal_reports_an_unreachable_server(tmp_path: Path) -> None:
     assert output == "503 SERVICE UNAVAILABLE\n"
 
 
+# ── django-lab ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.django
+def test_django_lab_analyzes_samples_and_shows_the_progress(tmp_path: Path) -> None:
+    with copy_example("django-lab", tmp_path) as example:
+        environment = example.terminal.environment
+        environment["DJANGO_SETTINGS_MODULE"] = "portal.settings"
+        environment["GUNICORN_CMD_ARGS"] = "--bind 127.0.0.1:0 --no-control-socket"
+        environment["no_proxy"] = "127.0.0.1"
+        example.run("python manage.py migrate")
+        with example.serve("warrener up"), example.serve("gunicorn") as output:
+            (environment["LAB"],) = re.findall(r"The lab is at (\S+)", output)
+            example.run("curl -s -d")
+            example.poll("curl -s $LAB/samples/1")
+            example.run("curl -s -X POST")
+            with httpx.Client(base_url=environment["LAB"], timeout=120, trust_env=False) as browser:
+                assert browser.post("/samples", data={"sequence": "ACGU"}).status_code == 400
+                browser.post("/samples", data={"sequence": "A" * 500_000})
+                example.run("warrener deploy")
+                _, message = wait_until_sync(lambda: browser.get("/samples/2").json()["progress"])
+            example.terminal.check_output("cancel", "last")
+    assert message == "counting G and C"
+
+
 # ── the other examples ──────────────────────────────────────────────────────────────────────────────────────────
 
 

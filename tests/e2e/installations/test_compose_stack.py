@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 from pathlib import Path
 from random import SystemRandom
 
@@ -296,3 +297,26 @@ def test_example_gateway_leads_from_an_upload_to_a_report(
 
     run = json.loads(_run("bash", "-ec", start_from_portal))
     assert f"See the results:\nhttps://portal.example.org/runs/{run['id']}" in _read_mail(stack, "grace@example.org")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_django_example_runs_its_tasks_on_the_stack(stack: DockerCompose, monkeypatch: pytest.MonkeyPatch) -> None:
+    example = ROOT / "examples/django-lab"
+    monkeypatch.setenv("COMPOSE_ENV_FILES", os.devnull)
+    monkeypatch.setenv("LAB_PORT", "0")  # Any free port.
+    (start,) = re.findall(r"^```sh\n(.*?)^```$", (example / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+    compose = stack.build_command("-f", str(example / "compose.yml"))
+    # Every word of six bases is in this sample, so its counts are large enough to pass through the volume `site`.
+    sequence = "".join(map("".join, product("ACGT", repeat=6)))
+    try:
+        assert "default-remove_old_samples is deployed" in _run("bash", "-ec", start)
+        address = _run(*compose, "port", "lab-web", "8000").strip()
+        with httpx.Client(base_url=f"http://{address}", timeout=120, trust_env=False) as browser:
+            for one in (sequence, "GA" * 100):
+                assert browser.post("/samples", data={"sequence": one}).status_code == 302
+            wait_until_sync(lambda: browser.get("/samples/1").json()["progress"], timeout_s=120)
+            assert browser.post("/report").json() == {"GAGAGA": 104, "AGAGAG": 103}
+            wait_until_sync(lambda: browser.get("/samples/1").json().get("gc_percent") == 50, timeout_s=120)
+    finally:
+        _run(*compose, "down", "--volumes")

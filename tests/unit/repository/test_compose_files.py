@@ -274,3 +274,39 @@ def test_unusable_installation_file_names_its_line_and_changes_nothing(tmp_path:
     with pytest.raises(InvalidWorkflowError, match=r"installation\.yaml:3: "):
         write_secrets(tmp_path, {}, f"server:\n  url: https://example.org\n{line}")
     assert [*tmp_path.iterdir()] == []
+
+
+# ── examples/django-lab ─────────────────────────────────────────────────────────────────────────────────────────
+
+LAB = ROOT / "examples/django-lab"
+LAB_COMPOSE = yaml.safe_load((LAB / "compose.yml").read_text())
+LAB_SERVICES: dict[str, dict[str, Any]] = {
+    name: _merge(BASE["services"][service["extends"]["service"]], service) if "extends" in service else service
+    for name, service in LAB_COMPOSE["services"].items()
+}
+
+
+def test_django_example_builds_on_the_images_of_the_stack() -> None:
+    assert re.findall(r"(?m)^FROM (.*)", (LAB / "Dockerfile").read_text()) == [SERVICES["init"]["image"]]
+    assert LAB_SERVICES["lab-database"]["image"] == SERVICES["database"]["image"]
+
+
+def test_django_example_uses_only_known_settings() -> None:
+    known = {f"WARRENER_{name.upper()}{suffix}" for name in ALL_SETTINGS.model_fields for suffix in ("", "_FILE")}
+    assert set(re.findall(r"WARRENER_\w+", (LAB / "compose.yml").read_text())) <= known
+
+
+def test_django_example_publishes_only_its_site_and_cannot_reach_the_database_of_the_stack() -> None:
+    published = {name: service["ports"] for name, service in LAB_SERVICES.items() if "ports" in service}
+    assert published == {"lab-web": ["127.0.0.1:${LAB_PORT:-8000}:8000"]}
+    assert {network for service in LAB_SERVICES.values() for network in service["networks"]} == {"services"}
+
+
+def test_django_example_gives_its_worker_the_shared_volume_and_its_site_no_secret_of_the_stack() -> None:
+    assert LAB_SERVICES["lab-worker"]["volumes"] == SERVICES["job-submission"]["volumes"]
+    assert "volumes" not in LAB_SERVICES["lab-web"]
+
+
+def test_installation_file_of_the_django_example_is_accepted(tmp_path: Path) -> None:
+    write_secrets(tmp_path, {}, (LAB / "installation.yaml").read_text())
+    assert "service_account" in (tmp_path / "backup/installation.yaml").read_text()
