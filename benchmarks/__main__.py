@@ -61,6 +61,10 @@ def main() -> int:  # noqa: PLR0911 - one for each command
         from benchmarks.costs.command import main as costs
 
         return costs(sys.argv[2:])
+    if sys.argv[1:2] == ["django"]:
+        from benchmarks.queues.django_comparison import main as django
+
+        return django(sys.argv[2:])
     if sys.argv[1:] == ["watching"]:
         from benchmarks.watching import main as watching
 
@@ -208,6 +212,7 @@ def _parse_options() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
         "To compare with other systems, see `everyday --help`, `--against --help` and `--against-queues --help`.\n"
+        "To compare the tasks of a Django site with Celery's, see `django --help`.\n"
         "To time every feature through every interface, see `features --help`.\n"
         "To count the server's work for each task, and check its budgets, see `costs --help`.\n"
         "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),

@@ -79,7 +79,7 @@ async def _run_round(fleet: LocalInstallation, row: SystemResult, number: int, l
 async def _measure_warrener(
     fleet: LocalInstallation, row: SystemResult, _number: int, limits: RunLimits
 ) -> RoundMetrics:
-    broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
+    broker, store = await asyncio.to_thread(create_vhost_and_database, fleet)
     async with start_services(fleet, broker, store) as installation:
         if row.system in CALLERS:
             return await measure_client_calls(installation, row.system, row.tasks, limits.singles)
@@ -117,7 +117,7 @@ async def _measure_other_system(
     if not program.exists():
         missing = program.relative_to(CHECKOUT)
         raise ServerError(f"not installed: {missing} is missing; run: scripts/setup peer-queues")
-    broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
+    broker, store = await asyncio.to_thread(create_vhost_and_database, fleet)
     directory = fleet.directory / f"{row.system.name}-{number}"
     (directory / "counters").mkdir(parents=True)
     env = {
@@ -133,7 +133,7 @@ async def _measure_other_system(
     try:
         await _run_driver(worker, row, limits, directory, env)
     finally:
-        await asyncio.to_thread(_stop_process_tree, worker)
+        await asyncio.to_thread(stop_process_tree, worker)
     return RoundMetrics(**json.loads((directory / "metrics.json").read_text()))
 
 
@@ -152,16 +152,16 @@ async def _run_driver(
         await asyncio.to_thread(worker.wait_until, lambda: not driver.running, timeout_s=_ROUND_TIMEOUT_S)
         await asyncio.to_thread(driver.wait)
     finally:
-        await asyncio.to_thread(_stop_process_tree, driver)
+        await asyncio.to_thread(stop_process_tree, driver)
 
 
-def _create_vhost_and_database(fleet: LocalInstallation) -> tuple[str, str]:
+def create_vhost_and_database(fleet: LocalInstallation) -> tuple[str, str]:
     """Return the URLs of an empty virtual host and an empty database."""
     assert fleet.postgresql is not None
     return fleet.rabbitmq.create_vhost(), fleet.postgresql.create_database()
 
 
-def _stop_process_tree(process: ManagedProcess) -> None:
+def stop_process_tree(process: ManagedProcess) -> None:
     """Stop a process, and kill any descendants that it leaves behind."""
     children = list_descendants(process.pid)
     process.stop(grace_s=10.0)

@@ -14,6 +14,7 @@ import pytest
 from benchmarks.queues.command import main
 from benchmarks.queues.compared_systems import SYSTEMS, WARRENER
 from benchmarks.queues.counters import CounterReader, CounterWriter
+from benchmarks.queues.django_comparison import summarize
 from benchmarks.queues.results import RoundMetrics, SystemResult, compute_ratio, format_table, from_json, to_json
 from benchmarks.queues.rounds import RunLimits
 
@@ -127,3 +128,8 @@ def test_counters_are_summed_over_worker_processes(tmp_path: Path) -> None:
     assert counts.done == 2
     assert len(list(tmp_path.iterdir())) == 2
     assert counts.last_done_ns >= counts.last_start_ns > 0
+
+
+def test_django_comparison_reports_the_median_of_the_ratios_of_each_round() -> None:
+    own, celery = ([{"calls_per_s": rate} for rate in rates] for rates in ((400, 200, 300), (100, 100, 60)))
+    assert summarize(own, celery) == {"calls_per_s": 300, "to_celery": {"calls_per_s": 4.0}, "rounds": own}
