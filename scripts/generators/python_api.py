@@ -35,7 +35,7 @@ _SECTIONS = {
 _METHODS = {
     "AsyncClient": (),  # Its methods are those of `Client`.
     "RunRequest": (),
-    "CallInfo": (),
+    "CallInfo": ("will_retry",),
     "shell": ("__call__", "submit", "map", "submit_map", "options"),
     "sdk.decorators.TaskFunction": ("submit", "map", "submit_map", "delay", "delay_on_commit", "options"),
     "sdk.decorators.WorkflowFunction": ("run", "delay", "delay_on_commit", "options"),

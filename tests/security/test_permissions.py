@@ -232,7 +232,7 @@ MATRIX = [
         "GET /dead-letters", "GET /dead-letters/$dead_letter"),
     *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 409", "POST ~/runs/$new_run/delete"),
     *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 202", "POST ~/alerts/test"),
-    *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 404", "POST ~/workers/absent/restart"),
+    *expect("maintainer list", "401 401 404 404 404 403 403 403 403 404 404", "POST ~/workers/absent/restart"),
 
     # A stream of a page that the caller may not see starts too, but sends only the page's status.
     *expect("any installation", "401 401 200 200 200 200 200 200 200 200 200",

@@ -11,6 +11,7 @@ from warrener.client.eager_calls import is_eager, make_call
 from warrener.client.remote_function import prepare_call
 from warrener.client.sync_client import get_shared_client
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
+from warrener.sdk.django_sites import to_plain_values
 from warrener.sdk.introspection.signatures import bind_arguments
 
 
@@ -18,6 +19,8 @@ def prepare_delay(
     function: TaskFunction[..., Any] | WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Callable[[], Any]:
     """Check and copy the arguments of a call, and return a function that stores the call and returns its handle."""
+    if is_eager() or isinstance(function, WorkflowFunction):
+        args, kwargs = to_plain_values([args, kwargs])
     if isinstance(function, TaskFunction):
         call = prepare_call(function, args, kwargs)  # An eager call must not accept what a stored one refuses.
         if not is_eager():

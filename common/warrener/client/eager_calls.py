@@ -120,7 +120,7 @@ def make_call(
         start = function.options(in_process=True).run
     outer = eager_run.set(call.id)
     try:
-        with surround_call(CallInfo(call.name, call.id, args, kwargs)):
+        with surround_call(CallInfo(function.function, call.id, args, kwargs)):
             value = start(*args, **kwargs)
             call.value = _run_coroutine(value) if inspect.iscoroutine(value) else value
     except Exception as error:

@@ -18,10 +18,10 @@ from warrener.formats.json_utils import Json, dump_json
 from warrener.model.ids import sanitize_name
 from warrener.model.run_states import RunState
 from warrener.sdk.decorators import TaskFunction
+from warrener.sdk.django_sites import to_plain_values
 from warrener.sdk.encoding import POSITIONAL_ARGUMENT
-from warrener.sdk.introspection.signatures import bind_arguments, read_signature
+from warrener.sdk.introspection.signatures import bind_arguments, is_wrapped, read_signature
 from warrener.sdk.storage import ConstantStore
-from warrener.sdk.values.database_rows import refuse_database_rows
 from warrener.sdk.values.secret_arguments import ArgumentSecrets
 from warrener.sdk.values.serialization import Encoder
 from warrener.sdk.workflow_function.task_fields import FieldBuilder
@@ -77,7 +77,11 @@ def prepare_call(
     if isinstance(function, str):
         given = values = {**kwargs, POSITIONAL_ARGUMENT: [*args]} if args else kwargs
     else:
-        given, values = bind_arguments(function.function, (*function.bound_arguments, *args), kwargs)
+        args, kwargs = to_plain_values([(*function.bound_arguments, *args), dict(kwargs)])
+        has_wrapper = is_wrapped(function.function)
+        given, values = bind_arguments(function.function, args, kwargs, is_partial=has_wrapper)
+        if has_wrapper and args:  # They keep their names, by which secrets are recognized.
+            given[POSITIONAL_ARGUMENT] = len(args)
     options = {name: value for name, value in (task or {}).items() if value is not None}
     fields = json.dumps(options, default=timedelta.total_seconds) if options else "{}"
     remote = _find_shared_function(function, once, fields) or RemoteFunction.create(function, values, once, fields)
@@ -92,7 +96,8 @@ def _compute_start(delay: datetime | timedelta | float | str) -> datetime:
             raise ValueError(f"delay: {delay} has no time zone; give it one, or pass a duration")
         return delay
     try:
-        return datetime.now(UTC) + parse_duration(delay)
+        is_past = isinstance(delay, (int, float)) and delay < 0
+        return datetime.now(UTC) + (delay if isinstance(delay, timedelta) else parse_duration(0 if is_past else delay))
     except ValueError as error:
         raise ValueError(f"delay: {error}") from None
 
@@ -250,7 +255,7 @@ class RemoteFunction:
                 secrets.check_named(None, args)
                 return PreparedCall(self, _serialize_run(secrets.hide(args), key) if secrets.key else run)
         store = ConstantStore()
-        encoder = Encoder(store, secret_key=None, secrets=secrets, reduce=refuse_database_rows)
+        encoder = Encoder(store, secret_key=None, secrets=secrets)
         # The encoder's limit is approximate, and halved for bytes.
         nodes = {
             name: encoder.encode(value, 2 * max_bytes, name=f"the argument {name}", parameter=name)

@@ -119,6 +119,8 @@ class Dispatch(AttemptScopedModel):
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     retried_causes: list[FailureCause] = Field(default_factory=list, max_length=len(FailureCause))
     """The causes of an interrupted transfer after which the task is retried, so that its partial files are kept."""
+    retries: dict[str, Json] | None = None
+    """For a call that has retries left, which failures get one, as fields of `RetryPolicy`. Its hooks may ask."""
     token: Token | None = None
     run_signature: Token | None = None
     """For a call, the secret part of its token for the gateway. See `warrener.model.call_tokens`."""

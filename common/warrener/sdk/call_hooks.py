@@ -5,24 +5,35 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any, NamedTuple, TypeVar
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from typing import Any, TypeVar
+
+from warrener.sdk.introspection.signatures import bind_arguments
+from warrener.sdk.task_run import eager_run, find_served_call
 
 
-class CallInfo(NamedTuple):
+class CallInfo:
     """A call that a worker is about to make.
 
     Attributes:
         function: The module and the name of the function, such as `lab.tasks.analyze`.
         id: The ID of the call, or of the run whose workflow has made it.
-        args: Its positional arguments.
-        kwargs: Its keyword arguments. Those that the caller has passed by position may be among them.
+        arguments: Its arguments by the names of the parameters, with the defaults.
     """
 
-    function: str
-    id: str
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
+    def __init__(self, function: Any, call_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        self.function = f"{function.__module__}.{function.__name__}"
+        self.id = call_id
+        self._call = function, args, kwargs
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        return bind_arguments(*self._call, is_partial=True)[1]
+
+    def will_retry(self, error: BaseException) -> bool:
+        """Return whether the call gets another attempt after an exception, according to its `retries`."""
+        call = find_served_call()
+        return call is not None and not eager_run.get() and call.will_retry(error)
 
 
 class SoftTimeoutError(Exception):
@@ -47,7 +58,25 @@ def around_calls(hook: Hook) -> Hook:
     function: object = hook
     if not inspect.isgeneratorfunction(function):
         raise TypeError(f"{hook.__name__} must be a plain `def` that yields once, at the point where the call is made")
-    _hooks[f"{hook.__module__}.{hook.__qualname__}"] = contextmanager(hook)
+    name = f"{hook.__module__}.{hook.__qualname__}"
+
+    def run_hook(call: CallInfo) -> Iterator[None]:
+        count = 0
+        steps: Any = hook(call)
+        for _ in steps:
+            count += 1
+            if count > 1:
+                break
+            try:
+                yield
+            except BaseException as error:
+                with suppress(StopIteration):
+                    steps.throw(error)
+                raise  # A hook cannot hide it, because the call has no value.
+        if count != 1:
+            raise RuntimeError(f"the hook {name} must yield exactly once")
+
+    _hooks[name] = contextmanager(run_hook)
     return hook
 
 
@@ -59,21 +88,12 @@ def has_hooks() -> bool:
 @contextmanager
 def surround_call(call: CallInfo, soft_timeout_s: float | None = None) -> Iterator[None]:
     """Apply the hooks to a block, and its soft timeout, which needs the main thread."""
-    failure: BaseException | None = None
     with ExitStack() as stack:
         for hook in [*_hooks.values()]:
             stack.enter_context(hook(call))
-        try:
-            if soft_timeout_s is None:
-                yield
-            else:
-                with _raise_after(soft_timeout_s):
-                    yield
-        except BaseException as error:
-            failure = error
-            raise
-    if failure is not None:  # A hook has caught it, but the call has no value.
-        raise failure
+        if soft_timeout_s is not None:
+            stack.enter_context(_raise_after(soft_timeout_s))
+        yield
 
 
 @contextmanager

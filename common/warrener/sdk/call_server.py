@@ -53,9 +53,14 @@ def connect() -> Channel:
     """Prepare this process for calls, and return its channel. The last two arguments name the worker's descriptors."""
     channel_fd, liveness_fd = map(int, sys.argv[-2:])
     del sys.argv[1:]
-    _fork_watchdog(liveness_fd)
     sys.stdout = _RoutedStream("stdout")
     sys.stderr = _RoutedStream("stderr")
+    return open_channel(channel_fd, liveness_fd)
+
+
+def open_channel(channel_fd: int, liveness_fd: int) -> Channel:
+    """Start the watchdog of this process, and return its channel."""
+    _fork_watchdog(liveness_fd)
     return Channel(channel_fd)
 
 
@@ -151,6 +156,10 @@ class ServedCall:
     def describe_failure(self, error: BaseException) -> tuple[Mapping[str, Any], str]:
         """Return the answer for an exception, and the text for the call's log."""
         raise NotImplementedError
+
+    def will_retry(self, error: BaseException) -> bool:  # noqa: ARG002
+        """Return whether the call gets another attempt if it fails with an exception."""
+        return False
 
     def end(self) -> None:
         """Do what remains before the answer is sent."""

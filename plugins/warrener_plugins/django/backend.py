@@ -62,6 +62,8 @@ class WarrenerBackend(BaseTaskBackend):
         for queue in self.queues:
             if not is_valid_name(queue):
                 raise InvalidTaskBackend(f"{where}['QUEUES'] has {queue!r}, which cannot name a worker: {NAME_RULE}")
+        if not isinstance(self.options, Mapping):
+            raise InvalidTaskBackend(f"{where}['OPTIONS'] must be a dictionary, such as {{'timeout': '1h'}}")
         for name in sorted(self.options.keys() - {*OPTION_NAMES}):
             raise InvalidTaskBackend(
                 f"{where}['OPTIONS'] has {name!r}, but takes only defaults for {', '.join(OPTION_NAMES)}; choose the "
@@ -143,6 +145,8 @@ def _create_task_function(task: Task) -> TaskFunction[..., Any]:
     options.pop("soft_timeout", None)  # The worker reads it from its own code.
     name = sanitize_name(task.module_path.replace(".tasks.", ".")[-_MAX_NAME_CHARS:], "task")
     options |= {"name": name, "priority": convert_priority(task.priority)}
+    # A context must count the attempt that is starting, so the worker has to claim that first.
+    options["once"] = task.takes_context or options.get("on_lost", "retry") != "retry" or None
     key = task.queue_name, repr(options)
     if key not in _functions:  # The client keeps the definition of each function.
         _functions[key] = create_queue_function(task.queue_name).options(**options)

@@ -56,11 +56,8 @@ class DjangoTaskError(Exception):
 
 
 def create_queue_function(queue: str) -> TaskFunction[..., Any]:
-    """Return the function that the worker of a queue offers.
-
-    With `once`, the worker claims each attempt before it starts, so that a result's status and times are exact.
-    """
-    function: TaskFunction[..., Any] = warrener.task(worker=queue, once=True)(run_django_task)
+    """Return the function that the worker of a queue offers."""
+    function: TaskFunction[..., Any] = warrener.task(worker=queue)(run_django_task)
     return function
 
 
@@ -124,7 +121,7 @@ def run_task(result: TaskResult, *, is_stored: bool) -> Any:
     soft_timeout = get_options(task).get("soft_timeout") if is_stored and not iscoroutinefunction(task.func) else None
     soft_timeout_s = None if soft_timeout is None else parse_duration(soft_timeout).total_seconds()
     try:
-        with surround_call(CallInfo(task.module_path, result.id, result.args, result.kwargs), soft_timeout_s):
+        with surround_call(CallInfo(task.func, result.id, [*context, *result.args], result.kwargs), soft_timeout_s):
             value = task.call(*context, *result.args, **result.kwargs)
         value = json.loads(json.dumps(normalize_json(value)))
     except BaseException as error:

@@ -15,14 +15,14 @@ from django.conf import settings
 from django.utils.module_loading import autodiscover_modules
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.sdk.django_sites import SETTINGS_VARIABLE
+from warrener.sdk.django_sites import SETTINGS_VARIABLE, can_import_settings
 from warrener_plugins.django.site import get_settings_package, is_in_site
 
 
 def list_site_functions() -> list[object]:
     """Return the variables of the site's modules, and a function for each queue. The worker selects its functions."""
     modules = [module for name, module in [*sys.modules.items()] if module is not None and is_in_site(name)]
-    return [*_list_queue_functions(), *(value for module in modules for value in [*vars(module).values()])]
+    return [*_QUEUE_FUNCTIONS, *(value for module in modules for value in [*vars(module).values()])]
 
 
 def _list_queue_functions() -> list[object]:
@@ -39,9 +39,11 @@ def _list_queue_functions() -> list[object]:
 
 def _import_site() -> None:
     """Import what may define tasks. A mistake in these modules then stops the worker, instead of failing each call."""
-    if not os.environ.get(SETTINGS_VARIABLE):
+    name = os.environ.get(SETTINGS_VARIABLE, "")
+    if not can_import_settings():
+        problem = f"names {name}, which is not here" if name else "is not set"
         raise InvalidSettingsError(
-            f"{SETTINGS_VARIABLE} is not set; set it as manage.py does, for example to portal.settings, and run this "
+            f"{SETTINGS_VARIABLE} {problem}; set it as manage.py does, for example to portal.settings, and run this "
             "command in the directory of manage.py"
         )
     django.setup()
@@ -54,3 +56,4 @@ def _import_site() -> None:
 
 
 _import_site()
+_QUEUE_FUNCTIONS = _list_queue_functions()

@@ -121,6 +121,10 @@ _ERROR_DESCRIPTIONS = {
 class _GatewayApp(FastAPI):
     """A FastAPI application whose OpenAPI document also describes the authentication that the middleware enforces."""
 
+    def setup(self) -> None:
+        self.docs_url = self.redoc_url = None  # These pages would load scripts from third-party servers.
+        super().setup()
+
     def openapi(self) -> dict[str, Any]:
         if self.openapi_schema is None:
             self.version = version("warrener")
@@ -257,8 +261,6 @@ def _build_app(plugin_routers: Sequence[APIRouter], modules: tuple[str, ...] = _
         title="Warrener",
         description=_DESCRIPTION,
         openapi_url=OPENAPI_PATH,
-        docs_url=None,  # These pages would load scripts from third-party servers.
-        redoc_url=None,
         redirect_slashes=False,
         responses=errors if modules == _ALL_MODULES else None,
         generate_unique_id_function=lambda route: route.name,

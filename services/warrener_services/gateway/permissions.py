@@ -64,7 +64,7 @@ VIEW_LIST = Permission(Role.VIEWER, RoleScope.LIST)
 SUBMIT_LIST = Permission(Role.SUBMITTER, RoleScope.LIST)
 MAINTAIN_LIST = Permission(Role.MAINTAINER, RoleScope.LIST)
 VIEW_SHARED = Permission(Role.VIEWER, RoleScope.SHARED)
-_CALL_PERMISSIONS = (SUBMIT, USE_PROJECT, LAUNCH_PROJECT, VIEW_OBJECT, LAUNCH_OBJECT, CHANGE_RUN)
+_CALL_PERMISSIONS = (SUBMIT, VIEW_PROJECT, USE_PROJECT, LAUNCH_PROJECT, VIEW_OBJECT, LAUNCH_OBJECT, CHANGE_RUN)
 """What the token of a call on a worker allows. It must not become a session or a token of the run's owner."""
 
 

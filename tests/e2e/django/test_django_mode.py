@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.django_site import create_project, run_script
+from tests.support.django_site import WORKER, create_project, run_script
 from tests.support.servers.process import find_free_port
 from tests.support.terminal import Terminal
 
@@ -59,6 +59,45 @@ def test_runs_and_hooks_have_the_name_of_the_task(site: Terminal) -> None:
     """) == [
         ["default-lab-fail", "lab.tasks.fail raised SampleError"], ["default-double", "lab.jobs.double returned"],
     ]  # fmt: skip
+
+
+def test_hook_can_tell_the_last_failure(site: Terminal) -> None:
+    assert run_script(site, """
+        calls = [jobs.look_up.delay("a"), jobs.look_up.delay([])]
+        show(*(call.exception() and pathlib.Path(f"{call.id}.retries").read_text().splitlines() for call in calls))
+    """) == [["True {'key': 'a'}", "False {'key': 'a'}"], ["False {'key': []}"]]  # fmt: skip
+
+
+def test_decorators_get_the_arguments_as_they_were_passed(site: Terminal) -> None:
+    assert run_script(site, """
+        from django.utils.safestring import mark_safe
+        call = jobs.greet.delay(mark_safe("hello"), end="!")
+        show(call.result(), jobs.label.delay(5).result(), "pickle" in json.dumps(call.status().params))
+    """) == [[["hello"], {"end": "!"}, "hello ada!"], "sample 5", False]  # fmt: skip
+
+
+def test_worker_goes_on_without_the_process_that_it_forks(tmp_path: Path) -> None:
+    terminal = create_project(tmp_path)
+    with terminal.run_up("--slots", "1", f"--app={WORKER}:default"):
+        first, second = run_script(terminal, """
+            import os, signal
+            first = jobs.describe_process.delay().result()
+            os.kill(jobs.find_parent.delay().result(), signal.SIGKILL)
+            wait_until_sync(lambda: jobs.describe_process.delay().result() != first)
+            show(first, jobs.describe_process.delay().result())
+        """)  # fmt: skip
+    assert first != second
+
+
+def test_workflow_can_query_and_hides_its_password_but_cannot_change_what_a_task_reads(site: Terminal) -> None:
+    assert run_script(site, """
+        with pytest.raises(warrener.TaskFailedError, match="has changed grown"):
+            jobs.uses_state.delay("canary-7f3a9c21d4", change=True).result()
+        *values, text = jobs.uses_state.delay("canary-7f3a9c21d4", change=False).result()
+        show(*values, len(text))
+    """) == [0, 20, True, 20_000]  # fmt: skip
+    files = (path for path in Path(site.environment["WARRENER_STATE"]).rglob("warrener.db*"))
+    assert [path for path in files if b"precanary-7f3a9c21d4" in path.read_bytes()] == []
 
 
 def test_id_stands_for_the_latest_rerun(site: Terminal) -> None:

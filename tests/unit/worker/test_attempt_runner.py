@@ -172,3 +172,11 @@ async def test_process_that_is_terminated_just_before_its_worker_is_lost(exit_co
     executor = RaisingExecutor(TaskFailedError(FailureCause.EXIT, "it died", exit_code=exit_code))
     await AttemptRunner(executor, lambda: loop.time() > work.started_s + stops_after_s).execute(work)
     assert (work.result.cause, loop.time() - work.started_s) == (cause, pytest.approx(waited_s))
+
+
+@virtual_time
+async def test_call_whose_child_is_terminated_with_its_worker_is_lost():
+    work = make_attempt(recovered=False)
+    work.assignment.was_signalled = True
+    await AttemptRunner(RaisingExecutor(TaskFailedError(FailureCause.ERROR, "its child died"))).execute(work)
+    assert work.result.cause == "lost"

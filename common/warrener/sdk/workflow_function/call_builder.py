@@ -17,6 +17,7 @@ from typing import Any
 
 from warrener.sdk.caller.random_streams import is_generator
 from warrener.sdk.caller.state import format_variables
+from warrener.sdk.django_sites import to_plain_values
 from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError
 from warrener.sdk.futures import Future, replace_futures
 from warrener.sdk.introspection.signatures import bind_arguments
@@ -91,7 +92,10 @@ class CallBuilder:
         self._originals.check(given, f"passes the unchanged original to {call.name}")
         futures = list[Future[Any]]()
         call.arguments = self._values.encode_arguments(
-            given, futures.append, is_stored=call.kind == "task", is_call=True
+            to_plain_values(given) if options.get("worker") else given,
+            futures.append,
+            is_stored=call.kind == "task",
+            is_call=True,
         )
         if call.kind == "task":
             self._state.add_to_task(call, options, values, [future.call for future in futures])

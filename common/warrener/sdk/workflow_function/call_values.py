@@ -145,6 +145,7 @@ class CallValues:
 
     Attributes:
         masks: The secrets that the function has passed to its calls.
+        max_result_bytes: The size above which the workflow's result is stored.
         provide_path: Is called when the function uses the path of a command's output.
     """
 
@@ -153,6 +154,7 @@ class CallValues:
     ) -> None:
         self._secret_key = secret_key
         self.masks = set[str]()
+        self.max_result_bytes = INLINE_BYTES
         self._host = host
         self._fetched_dir = os.path.realpath(fetched_dir)
         self.pickle_key = pickle_key
@@ -221,9 +223,11 @@ class CallValues:
             secrets=secrets,
         )
         nodes = {}
+        # The parts of a value are stored from a smaller size than the whole.
+        limit = INLINE_ITEM_BYTES + (self.max_result_bytes - INLINE_BYTES if is_for_caller else 0)
         for name, value in arguments.items():
             nodes[name] = encoder.encode(
-                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result", parameter=name
+                value, limit, name=f"the argument {name}" if name else "the result", parameter=name
             )
         self._store.written = []
         self.masks.update(secrets.masks if secrets else ())
@@ -311,7 +315,7 @@ class CallValues:
         for path in encoded["paths"]:
             self.provide_path(path)
         self._store.written = encoded["values"]
-        node = Encoder(self._store).shrink(encoded["nodes"][""], INLINE_BYTES)
+        node = Encoder(self._store).shrink(encoded["nodes"][""], self.max_result_bytes)
         add_previews(node, value)
         return {"result": node, "values": encoded["values"]}
 

@@ -43,14 +43,16 @@ class CodeVersion:
     """
 
     def __init__(self, references: Sequence[str], search_path: Sequence[str]) -> None:
-        options = json.dumps({"references": references, "argv": sys.argv})
-        self._argv = [sys.executable, "-u", "-c", _BOOTSTRAP.format(path=[*search_path]), options]
+        options = {"references": references, "argv": sys.argv}
+        command = [sys.executable, "-u", "-c", _BOOTSTRAP.format(path=[*search_path])]
+        self._argv = [*command, json.dumps({**options, "is_first": False})]
+        first_argv = [*command, json.dumps({**options, "is_first": True})]
         self._failure = f"--app {references[0]}: cannot be imported"
         self.active_calls = 0
         self._next_check_s = 0.0
         self._changed_file = ""
         try:
-            self._first = FunctionSubprocess(self._argv, os.environ, has_pipes=False)
+            self._first = FunctionSubprocess(first_argv, os.environ, has_pipes=False)
         except TaskFailedError as error:
             raise InvalidSettingsError(f"{self._failure}: {error}") from None
 
@@ -67,16 +69,19 @@ class CodeVersion:
         if "error" in greeting:
             raise InvalidSettingsError(greeting["error"])
         self.functions = {name: FunctionTraits(*traits) for name, traits in greeting["functions"].items()}
+        self._is_prefork: bool = greeting["is_prefork"]
         self._sources = KeptSources(greeting["files"])
 
     @cached_property
     def processes(self) -> WorkerProcesses:
         """The processes with this version. They belong to the event loop that first uses them."""
-        processes = WorkerProcesses(lambda is_isolated: self._start(is_isolated=is_isolated), self._first)
-        if all(traits.isolate for traits in self.functions.values()):
-            processes.replace_shared()
-            processes.start_idle()
-        return processes
+        shared = None if self._is_prefork else self._first
+        return WorkerProcesses(lambda is_isolated: self._start(is_isolated=is_isolated), shared)
+
+    async def stop(self) -> None:
+        """End all processes with this version."""
+        await self.processes.stop()
+        self._first.kill()
 
     @property
     def apps(self) -> list[str]:
@@ -98,6 +103,8 @@ class CodeVersion:
         self._first.kill()
 
     def _start(self, *, is_isolated: bool) -> FunctionSubprocess:
+        if self._is_prefork and self._first.is_alive:  # Otherwise it was killed, perhaps for lack of memory.
+            return FunctionSubprocess((), {}, parent=self._first)
         # The calls in the shared process may belong to several projects, so output that names no call goes to none.
         with self._sources.open_changed() as sources:
             return FunctionSubprocess(self._argv, os.environ, has_pipes=is_isolated, stdin=sources)
@@ -127,7 +134,6 @@ class AppCode:
 
     async def __aenter__(self) -> None:
         self._users += 1
-        _ = self.version.processes  # This starts them.
 
     async def __aexit__(self, *_: object) -> None:
         """End all processes, unless another worker still uses them."""
@@ -136,7 +142,7 @@ class AppCode:
             versions = [self.version, *self._retiring]
             for task in self._retiring.values():
                 task.cancel()
-            await asyncio.gather(*(version.processes.stop() for version in versions))
+            await asyncio.gather(*(version.stop() for version in versions))
 
     async def restart(self) -> None:
         """Import the modules again, for the calls that start afterwards. Running calls end with their own version.
@@ -163,12 +169,11 @@ class AppCode:
                 )
             undo.pop_all()
         old, self.version = self.version, new
-        _ = new.processes
         self._retiring[old] = asyncio.create_task(self._retire(old))
         log.info("restarted the functions", apps=new.apps)
 
     async def _retire(self, version: CodeVersion) -> None:
         while version.active_calls:  # noqa: ASYNC110 - an event would cost every call
             await asyncio.sleep(_RETIREMENT_POLL_S)
-        await version.processes.stop()
+        await version.stop()
         del self._retiring[version]

@@ -1,6 +1,7 @@
 """The calls in a process of a worker that the user runs. `warrener.sdk.call_server` makes them.
 
-The process imports the modules, and sends one message with their `functions` and `files`, or with an `error`. Besides
+The process imports the modules, and sends one message with their `functions` and `files`, or with an `error`. That of
+a site then only starts forks, which make the calls; see `forks.py`. Besides
 the common fields, a request has:
 
     body           the call's `FunctionCallSpec`
@@ -9,6 +10,7 @@ the common fields, a request has:
     trusts_caller  whether all pickles among the arguments may be loaded
     state_keys     see `warrener.sdk.state_encryption`
     masks          the secrets among the arguments
+    retries        the task's retry policy, unless this is its last try
     is_item        whether the call is an item of a map
     entries        only for a turn of a workflow, with `replayed`; see `workflow_turns.py`
 """
@@ -20,16 +22,20 @@ import json
 import os
 import signal
 import sys
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from warrener.core.concurrency import get_loop_factory
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.system.process_settings import set_oom_score
+from warrener.model.ids import sanitize_name
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
-from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect
+from warrener.sdk.call_server import CallServer, Channel, ServedCall, connect, open_channel
 from warrener.sdk.caller.task_logging import show_own_records
+from warrener.sdk.django_sites import check_connections_before_use, close_all_connections
 from warrener.sdk.encoding import (
     FAILURE_DIR,
     POSITIONAL_ARGUMENT,
@@ -38,7 +44,7 @@ from warrener.sdk.encoding import (
     drop_hidden_arguments,
     get_tag,
 )
-from warrener.sdk.exceptions import encode_exception
+from warrener.sdk.exceptions import encode_exception, list_class_names
 from warrener.sdk.introspection.user_modules import is_user_module
 from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore, build_reference
@@ -47,6 +53,7 @@ from warrener.sdk.values.call_results import capture_copy, encode_result
 from warrener.sdk.values.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.worker import results
 from warrener.worker.functions.call_starts import prepare_start
+from warrener.worker.functions.forks import MARKER_ENV_VAR, serve_forks
 from warrener.worker.functions.kept_sources import import_kept_sources
 from warrener.worker.functions.registry import RegisteredFunction, load_functions
 
@@ -86,9 +93,17 @@ class _Call(ServedCall):
         if body.get("has_json_result"):
             function.check_options(body.get("given_options", ()))
             args = kwargs.pop(POSITIONAL_ARGUMENT, ())
+        elif POSITIONAL_ARGUMENT in kwargs:
+            args = function.take_positional(kwargs, kwargs.pop(POSITIONAL_ARGUMENT))
         elif body.get("is_encoded"):
             args = bind_positional(function.call, function.code, kwargs)
         function.check_arguments(args, kwargs)
+        if body.get("has_parameters") and function.workflow is None and not function.has_schedule:
+            raise TaskFailedError(
+                FailureCause.UNKNOWN_FUNCTION,
+                f"{function.path} has no schedule in the worker's code; if you have removed it, run `warrener "
+                f"workflows undeploy {sanitize_name(function.name, '')}`",
+            )
         if function.workflow is not None:
             from warrener.worker.functions.workflow_host import WorkflowHost
 
@@ -112,6 +127,15 @@ class _Call(ServedCall):
         except SerializationError as error:
             raise TaskFailedError(FailureCause.REJECTED, f"{body['function']}: {error}") from None
 
+    def will_retry(self, error: BaseException) -> bool:
+        from warrener.scheduling.retries import RetryPolicy
+
+        if self.request["retries"] is None:
+            return False
+        failure = results.build_failure_from_error(error, 0.0)
+        policy = RetryPolicy.model_validate(self.request["retries"])
+        return policy.should_retry(str(failure.cause), failure.exit_code, list_class_names(type(error)))
+
     def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
         failure = results.build_failure_from_error(error, 0.0)
         answer: dict[str, Any] = {"error": failure.message, "cause": failure.cause, "exit_code": failure.exit_code}
@@ -125,7 +149,8 @@ class _Call(ServedCall):
             answer["exception"] = encode_exception(error, text, encoder, limit=limit, secrets=self.request["masks"])
             if self._functions[self._body["function"]].is_dispatcher:  # Retries depend on the exception that it wraps.
                 answer["exception"]["classes"] += getattr(error, "wrapped_classes", ())
-        return answer, ""  # The worker adds the traceback in the message to the log.
+        # The worker adds the traceback in the message to the log. That names only the messages of its causes.
+        return answer, "".join(traceback.format_exception(error.__cause__)) if error.__cause__ else ""
 
     def _decode_arguments(self, function: RegisteredFunction) -> dict[str, Any]:
         request = self.request
@@ -168,13 +193,12 @@ class _Call(ServedCall):
 
 
 def main() -> None:
-    """Serve calls until the worker closes the socket. The first argument is JSON, with the `references` and `argv`."""
+    """Serve calls until the worker closes the socket. The first argument has the options as JSON."""
     options = json.loads(sys.argv[1])
     channel = connect()
     sys.argv[:] = options["argv"]
     set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
-    # A supervisor may signal all processes of a service. The worker lets the calls end, and then stops this one.
-    signal.signal(signal.SIGTERM, lambda number, _: _stop_signals.append(number))
+    _note_stop_signals()
     os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))
     import_kept_sources()
     try:
@@ -184,9 +208,32 @@ def main() -> None:
         sys.exit(1)
     __import__("logging")
     show_own_records()
+    check_connections_before_use()
+    is_prefork = options["is_first"] and all(function.is_prefork for function in functions.values())
     modules = {name: one for name, one in [*sys.modules.items()] if is_user_module(one) and hasattr(one, "__file__")}
     channel.send({
         "functions": {name: [function.is_async, function.isolate] for name, function in functions.items()},
         "files": {name: module.__file__ for name, module in modules.items()},
+        "is_prefork": is_prefork,
     })  # fmt: skip
+    if is_prefork:
+        channel = _become_fork(channel, functions)
     CallServer(channel, partial(_Call, channel, functions), get_loop_factory() or asyncio.new_event_loop).serve()
+
+
+def _note_stop_signals() -> None:
+    """Survive a supervisor's signal to all processes. The worker lets the calls end, and then stops this one."""
+    signal.signal(signal.SIGTERM, lambda number, _: _stop_signals.append(number))
+
+
+def _become_fork(channel: Channel, functions: Mapping[str, RegisteredFunction]) -> Channel:
+    """Start the worker's processes as forks of this one, and return the channel of each in that process."""
+    if any(function.workflow for function in functions.values()):
+        import_module("warrener.worker.functions.workflow_host")
+    close_all_connections()
+    fork = serve_forks(channel.socket)
+    os.environ[MARKER_ENV_VAR] = fork.marker
+    _note_stop_signals()
+    if (numpy_random := sys.modules.get("numpy.random")) is not None:  # Unlike `random`, it does not notice a fork.
+        numpy_random.seed()
+    return open_channel(fork.channel_fd, fork.liveness_fd)

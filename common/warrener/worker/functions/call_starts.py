@@ -18,29 +18,31 @@ def prepare_start(
     """Return what makes a call. It is a coroutine function if the user's function is."""
     if not (has_hooks() or is_django_ready() or function.soft_timeout_s):
         return partial(function.call, *args, **kwargs)
-    return partial(_call_async if function.is_async else _call, function, CallInfo(function.path, run, args, kwargs))
+    start = partial(function.call, *args, **kwargs)
+    call = CallInfo(function.call, run, args, kwargs)
+    return partial(_call_async, start, call) if function.is_async else partial(_call, start, call, function)
 
 
-def _call(function: RegisteredFunction, call: CallInfo) -> Any:
+def _call(start: Callable[[], Any], call: CallInfo, function: RegisteredFunction) -> Any:
     has_connections = is_django_ready()
     if has_connections:
         close_old_connections()
     try:
         # A dispatcher applies the hooks itself, to the function that it stands for.
         with nullcontext() if function.is_dispatcher else surround_call(call, function.soft_timeout_s):
-            return function.call(*call.args, **call.kwargs)
+            return start()
     finally:
         if has_connections:
             close_old_connections()
 
 
-async def _call_async(function: RegisteredFunction, call: CallInfo) -> Any:
+async def _call_async(start: Callable[[], Any], call: CallInfo) -> Any:
     has_connections = is_django_ready()
     if has_connections:
         await close_old_async_connections()
     try:
         with surround_call(call):
-            return await function.call(*call.args, **call.kwargs)
+            return await start()
     finally:
         if has_connections:
             await close_old_async_connections()

@@ -22,11 +22,13 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 
 IDLE_TIMEOUT_S = 60.0
-"""How long the process of an isolated call is kept for the next one. The last such process is always kept."""
+"""How long the process of an isolated call is kept for the next one."""
 MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 """Such a process is replaced when it has grown by more than this since its first call."""
 CANCEL_TIMEOUT_S = 3.0
 """A cancelled coroutine that takes longer than this to end is treated like a thread, which keeps its slot."""
+_PROGRESS_DELAY_S = 1.5
+"""A call has its lease by then, without which heartbeats do not name it."""
 
 Answer = dict[str, Any]
 
@@ -52,6 +54,7 @@ class CallProcess:
         self._unsent: list[dict[str, Any]] = []
         self._is_connected = False
         self._is_retired = False
+        self._progress_timer: asyncio.TimerHandle | None = None
         self._reader = asyncio.create_task(self._read_messages())
 
     @property
@@ -138,6 +141,8 @@ class CallProcess:
             fraction, text = message["progress"]
             text = sanitize_progress_message(_redact(assignment, text))
             assignment.progress = update_progress(assignment.progress, fraction, text, time.monotonic())
+            if self._progress_timer is None and "answer" not in message:
+                self._progress_timer = asyncio.get_running_loop().call_later(_PROGRESS_DELAY_S, self._publish_progress)
         if "answer" in message:
             assignment.duration_s = message.get("seconds")
             self.subprocess.log_pipes.drain()
@@ -153,6 +158,13 @@ class CallProcess:
                 f"{assignment.dispatch.body['function']} blocks the event loop of all async functions of its worker; "
                 "await its slow operations, make it a plain `def`, or set isolate=True"
             )
+
+    def _publish_progress(self) -> None:
+        """Send a heartbeat, which has the progress of all calls. The regular ones are too rare for a progress bar."""
+        self._progress_timer = None
+        assignments = (call.assignment for call in self._calls.values() if call.assignment.progress is not None)
+        if request := next(filter(None, (assignment.request_heartbeat for assignment in assignments)), None):
+            request()
 
     def _end(self, number: int, outcome: Answer | ProcessDiedError) -> None:
         with suppress(asyncio.InvalidStateError):  # The call has just been cancelled.
@@ -173,6 +185,7 @@ def prepare_request(assignment: AssignedAttempt, request: dict[str, Any], *, is_
     request["run"] = dispatch.chain_id
     request["attempt"] = dispatch.attempt - dispatch.uncounted_attempts
     request["token"] = dispatch.run_signature and format_call_token(dispatch.run, dispatch.run_signature)
+    request["retries"] = dispatch.retries
     request["last_progress"] = dispatch.progress
     request["has_timeout"] = dispatch.timeout_s is not None
     request["is_isolated"] = is_isolated
@@ -224,10 +237,6 @@ class WorkerProcesses:
             assignment.timeout_start_s = asyncio.get_running_loop().time()
         return await self._shared.call(assignment, request, is_async=is_async)
 
-    def start_idle(self) -> None:
-        """Start a process for the next isolated call, so that this need not wait for the imports."""
-        self._idle.append(self._add_process(is_isolated=True))
-
     def replace_shared(self) -> None:
         """Give later calls a new shared process, and end the present one when its other calls have ended."""
         if self._shared is not None:
@@ -251,6 +260,7 @@ class WorkerProcesses:
                 process.idle_timer.cancel()
             if process.is_usable:
                 return process
+            process.subprocess.kill()
         return self._add_process(is_isolated=True)
 
     def keep_idle(self, process: CallProcess) -> None:
@@ -264,6 +274,5 @@ class WorkerProcesses:
             process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._expire, process)
 
     def _expire(self, process: CallProcess) -> None:
-        if len(self._idle) > 1:
-            self._idle.remove(process)
-            process.subprocess.kill()
+        self._idle.remove(process)
+        process.subprocess.kill()

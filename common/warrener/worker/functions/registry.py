@@ -19,7 +19,7 @@ from warrener.formats.names import NAME_RULE
 from warrener.model.ids import is_valid_name, sanitize_name
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
 from warrener.sdk.django_sites import set_up_django
-from warrener.sdk.introspection.signatures import read_signature
+from warrener.sdk.introspection.signatures import is_wrapped, read_signature
 
 WorkerFunction = TaskFunction[..., Any] | WorkflowFunction[..., Any]
 
@@ -33,16 +33,19 @@ class RegisteredFunction:
         call: The undecorated function.
         path: Its module and its name.
         workflow: The decorated function, if it is a workflow.
+        is_prefork: Whether it belongs to a site, whose processes are forks of one that has imported it.
     """
 
-    def __init__(self, name: str, task: WorkerFunction, *, is_isolated: bool = False) -> None:
+    def __init__(self, name: str, task: WorkerFunction, *, is_prefork: bool = False) -> None:
         self.name = name
         self.call = task.function
         self.path = f"{task.__module__}.{task.__name__}"
         self.workflow = task if isinstance(task, WorkflowFunction) else None
+        self.is_prefork = is_prefork
+        self.has_schedule = task.settings.get("schedule") is not None
         self.is_dispatcher = getattr(task, "is_dispatcher", False)
         self.soft_timeout_s = _parse_soft_timeout(task)
-        self.isolate = is_isolated or bool(task.settings.get("isolate") or self.soft_timeout_s or self.workflow)
+        self.isolate = is_prefork or bool(task.settings.get("isolate") or self.soft_timeout_s or self.workflow)
         self.is_async = task.is_async
         options: Mapping[str, Any] = task.settings
         self._protections = {
@@ -65,8 +68,19 @@ class RegisteredFunction:
                 "of its name, or repeat the options in the call: once as once=True, and the others in task={…}",
             )
 
+    def take_positional(self, kwargs: dict[str, Any], count: int) -> list[Any]:
+        """Remove and return the arguments that a caller has passed by position, given their number."""
+        args: list[Any] = []
+        for name, parameter in self.signature.parameters.items():
+            if len(args) >= count:
+                break
+            args += kwargs.pop(name) if parameter.kind is parameter.VAR_POSITIONAL else [kwargs.pop(name)]
+        return args
+
     def check_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Raise `TaskFailedError` unless the names and the number of some arguments fit. Their types do not count."""
+        if is_wrapped(self.call):  # The decorator decides.
+            return
         if not args and self._required <= kwargs.keys() <= self._keywords:
             return
         try:
@@ -103,7 +117,7 @@ def load_functions(references: Sequence[str]) -> dict[str, RegisteredFunction]:
         for task in selected:
             if not is_valid_name(app := str(task.settings["worker"])):
                 raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
-            new = RegisteredFunction(f"{app}.{task.__name__}", task, is_isolated=bool(list_site_functions))
+            new = RegisteredFunction(f"{app}.{task.__name__}", task, is_prefork=bool(list_site_functions))
             if (known := functions.setdefault(new.name, new)).call is not task.function:
                 raise InvalidSettingsError(
                     f"two functions are named {new.name}: {known.path} and {new.path}; rename one of them, or give it "
@@ -144,16 +158,29 @@ def _import_app_module(name: str, text: str) -> ModuleType:
             raise InvalidSettingsError(
                 f"--app {text}: there is no module {name} in the current directory or the installed packages"
             ) from error
-        raise InvalidSettingsError(f"--app {text}: {name} needs {error.name}, which is not installed") from error
+        where = _locate(error)
+        raise InvalidSettingsError(
+            f"--app {text}: {name} needs {error.name}, which is not installed ({where})"
+        ) from error
     except SyntaxError as error:
-        where = f"{Path(error.filename or name).name}:{error.lineno}"
+        where = f"{_shorten_path(error.filename or name)}:{error.lineno}"
         raise InvalidSettingsError(f"--app {text}: cannot be imported: {error.msg} ({where})") from error
     except (Exception, SystemExit) as error:
-        last = traceback.extract_tb(error.__traceback__)[-1]
-        where = f"{Path(last.filename).name}:{last.lineno}"
+        where = _locate(error)
         raise InvalidSettingsError(
             f"--app {text}: cannot be imported: {type(error).__name__}: {error} ({where})"
         ) from error
+
+
+def _locate(error: BaseException) -> str:
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not frame.filename.startswith("<")]
+    own = [one for one in frames if one.filename.startswith(f"{Path.cwd()}/") and "-packages/" not in one.filename]
+    frame = (own or frames)[-1]
+    return f"{_shorten_path(frame.filename)}:{frame.lineno}"
+
+
+def _shorten_path(path: str) -> str:
+    return path.removeprefix(f"{Path.cwd()}/") if Path(path).is_relative_to(Path.cwd()) else Path(path).name
 
 
 def _suggest_app_name(name: str) -> str:

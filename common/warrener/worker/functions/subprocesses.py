@@ -25,12 +25,11 @@ from warrener.core.system.supervision import set_process_marker
 from warrener.formats.json_utils import dump_json
 from warrener.fs.locks import close_on_fork
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
+from warrener.worker.functions.forks import MARKER_ENV_VAR, ForkedProcess
 from warrener.worker.functions.log_pipes import SubprocessLogPipes
 
 _EXIT_TIMEOUT_S = 2.0
 _MAX_MESSAGE_BYTES = 256 * 1024 * 1024
-_MARKER_ENV_VAR = "WARRENER_FUNCTION"
-"""A variable that all descendants of a subprocess inherit, so that even detached ones can be found."""
 
 
 class ProcessDiedError(TaskFailedError):
@@ -50,6 +49,7 @@ class FunctionSubprocess:
         directory: Its working directory, unless that is the parent's.
         has_pipes: Whether its descriptors 1 and 2 are the `log_pipes`, and not those of the parent.
         stdin: Its standard input, unless that is empty.
+        parent: A process in `serve_forks`. With it, the new one is its fork, and the command is not executed.
 
     Raises:
         TaskFailedError: If it cannot be started.
@@ -57,12 +57,13 @@ class FunctionSubprocess:
 
     def __init__(
         self, argv: Sequence[str], env: Mapping[str, str], directory: Path | None = None, *,
-        has_pipes: bool = True, stdin: IO[bytes] | None = None,
+        has_pipes: bool = True, stdin: IO[bytes] | None = None, parent: FunctionSubprocess | None = None,
     ) -> None:  # fmt: skip
         marker = secrets.token_hex(16)
-        self._env_marker = f"{_MARKER_ENV_VAR}={marker}".encode()
+        self._env_marker = f"{MARKER_ENV_VAR}={marker}".encode()
         self.log_pipes = SubprocessLogPipes()
         self._writer: asyncio.StreamWriter | None = None
+        self._process: subprocess.Popen[bytes] | ForkedProcess
         with ExitStack() as own_ends, ExitStack() as child_ends:
             own_ends.callback(self.log_pipes.close)
             try:
@@ -74,16 +75,19 @@ class FunctionSubprocess:
                 child_ends.callback(os.close, liveness_fd)
                 out, err = child_ends.enter_context(self.log_pipes.open_write_ends()) if has_pipes else (None, None)
                 descriptors = (child_socket.fileno(), liveness_fd)
-                self._process = subprocess.Popen(  # noqa: S603 - runs Warrener's own code
-                    [*argv, *map(str, descriptors)],
-                    stdin=stdin or subprocess.DEVNULL,
-                    stdout=out,
-                    stderr=err,
-                    pass_fds=descriptors,
-                    start_new_session=True,
-                    cwd=directory,
-                    env={**env, _MARKER_ENV_VAR: marker},
-                )
+                if parent is not None and out is not None and err is not None:
+                    self._process = ForkedProcess(parent._socket, marker, [*descriptors, out, err])  # noqa: SLF001
+                else:
+                    self._process = subprocess.Popen(  # noqa: S603 - runs Warrener's own code
+                        [*argv, *map(str, descriptors)],
+                        stdin=stdin or subprocess.DEVNULL,
+                        stdout=out,
+                        stderr=err,
+                        pass_fds=descriptors,
+                        start_new_session=True,
+                        cwd=directory,
+                        env={**env, MARKER_ENV_VAR: marker},
+                    )
             except OSError as error:
                 message = f"cannot start a subprocess for the function: {error.strerror}"
                 raise TaskFailedError(FailureCause.ERROR, message, blames_host=True) from error
@@ -106,6 +110,7 @@ class FunctionSubprocess:
         with suppress(OSError), self._socket.makefile("rb") as lines:
             if (line := lines.readline()).endswith(b"\n"):
                 return list(json.loads(line))
+        assert isinstance(self._process, subprocess.Popen)
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(_EXIT_TIMEOUT_S)
         raise ProcessDiedError(self._process.poll())

@@ -13,8 +13,11 @@ from collections.abc import Mapping, Sequence
 from queue import SimpleQueue
 from typing import Any, NoReturn
 
+from warrener.model.task_kinds import MAX_OUTPUT_BYTES
+from warrener.sdk import variables
 from warrener.sdk.caller.random_streams import seed_workflow
 from warrener.sdk.caller.state import Caller, record_baseline
+from warrener.sdk.credentials import CREDENTIALS
 from warrener.sdk.django_sites import close_old_connections, is_django_ready
 from warrener.sdk.encoding import STATE_ARGUMENT, VALUES_DIR
 from warrener.sdk.exceptions import encode_exception
@@ -40,7 +43,13 @@ class _LongLivedCaller(Caller):
 
     def capture(self, function: Any, **options: Any) -> dict[str, Any]:
         changed = super().capture(function, **options).get(STATE_ARGUMENT, {}).get("values")
+        changed = {name: value for name, value in (changed or {}).items() if not _is_cache_of_django(name)}
         return {STATE_ARGUMENT: {"values": changed}} if changed else {}
+
+
+def _is_cache_of_django(variable: str) -> bool:
+    """Return whether a variable is one of those that Django fills when a model or a setting is first used."""
+    return "._meta" in variable or type(variables.read(variable)).__module__.startswith("django.")
 
 
 class WorkflowHost:
@@ -60,6 +69,7 @@ class WorkflowHost:
             self, f"{directory}/results/{VALUES_DIR}", f"{directory}/support/{VALUES_DIR}", request["pickle_key"],
             self._key,
         )  # fmt: skip
+        self._values.max_result_bytes = MAX_OUTPUT_BYTES  # A stored result could be read only through a job worker.
         self._silencer = StreamSilencer()
         self._messages = SimpleQueue[Mapping[str, Any]]()
         self._replies = SimpleQueue[dict[str, Any]]()
@@ -78,6 +88,7 @@ class WorkflowHost:
             seed_workflow(self._request["run"], is_imported=False)
             baseline = record_baseline(self._workflow.__module__)
             self._caller = _LongLivedCaller(baseline, self._values.store, None, self._key)
+            CREDENTIALS.add(self._request["masks"])
             PROCESS_RUNNER.append(self._driver)
             end, error = self._driver.run(self._workflow, args, kwargs)
             if error is not None:
@@ -91,7 +102,8 @@ class WorkflowHost:
         except BaseException as problem:  # noqa: BLE001 - the worker must get an answer
             self.abort("".join(traceback.format_exception_only(problem)).strip())
         self.has_ended = True
-        self._replies.put({"turn": {"end": end}, "is_reusable": {*threading.enumerate()} <= threads})
+        is_reusable = {*threading.enumerate()} <= threads and not self._request["masks"]
+        self._replies.put({"turn": {"end": end}, "is_reusable": is_reusable})
 
     def _describe_error(self, error: BaseException, *, is_logged: bool) -> dict[str, Any]:
         secrets = [*self._request["masks"], *self._values.masks]

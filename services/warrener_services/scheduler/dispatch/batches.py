@@ -65,6 +65,7 @@ from warrener_services.scheduler.tick.tick import Tick
 _UPLOAD_URL_TTL = timedelta(days=1)
 _MAX_QUEUE_TIME = _UPLOAD_URL_TTL / 2
 """When a dispatch that needs a claim expires at the latest, so that no backlog outlasts the download address in it."""
+_RETRY_FILTERS = {"on", "not_on", "on_classes", "not_on_classes"}
 _MAX_GRANTS_PER_PASS = 4
 MAX_BATCH_BYTES = 512 * 1024
 """The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
@@ -300,7 +301,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         app = task_queues.get_queue_app(row.task_queue) or ""
         fields["token"] = tick.config.keys.claims.direct_token(row.attempt_ref, app)
     if row.kind == TaskKind.CALL:
-        fields["run_signature"] = sign_run(tick.config.keys.claims.call_token_key, row.run)
+        fields.update(_iter_call_fields(tick, row))
     if previous_progress:
         fields["progress"] = previous_progress
     fields.update(_iter_context_fields(tick, row))
@@ -339,6 +340,14 @@ def _iter_context_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]
         yield "checkpoint_owner", row.wait_state.checkpoint_owner
     if row.policy.is_dynamic and (call := row.wait_state.call) is not None:
         yield "call_signature", call.signature
+
+
+def _iter_call_fields(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Json]]:
+    """Yield the fields of a call on a user's own worker."""
+    yield "run_signature", sign_run(tick.config.keys.claims.call_token_key, row.run)
+    retries = row.policy.retries
+    if row.tries < retries.count:
+        yield "retries", retries.model_dump(mode="json", include=_RETRY_FILTERS, exclude_defaults=True)
 
 
 def _iter_job_fields(tick: Tick, row: TaskRow, policy: TaskPolicy) -> Iterator[tuple[str, Json]]:

@@ -63,3 +63,15 @@ def test_newest_runs_are_kept_when_several_are_submitted_together(cluster: Clust
         runs += [cluster.submit({"a": sleep_job(99)}, top=top) for _ in range(2)]
         cluster.run_for(9)
     assert "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs) == "ccrr"
+
+
+@pytest.mark.parametrize("maximum", [2, 9])
+def test_long_queue_keeps_its_order_and_uses_all_its_slots(cluster: ClusterHarness, maximum: int) -> None:
+    top = {"concurrency": {"key": "k", "max": maximum}}
+    runs = []
+    for _ in range(12):
+        runs.append(cluster.submit({"a": sleep_job(20)}, top=top))
+        cluster.run_for(0.1)
+    cluster.run_for(30)
+    states = "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs)
+    assert states == ("s" * maximum + "r" * maximum + "a" * 12)[:12]

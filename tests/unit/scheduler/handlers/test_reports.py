@@ -31,6 +31,22 @@ def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_w
     assert (ended.attempt, ended.transition, ended.message) == (1, "retry", "once")
 
 
+def test_unknown_function_waits_ten_minutes_and_uses_no_retry(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = harness.submit({"a": call()})
+    started = harness.now
+    while (task := harness.get_task(run)).state is not TaskState.FAILED:
+        if task.state is TaskState.DISPATCHED:
+            failure = {"cause": FailureCause.UNKNOWN_FUNCTION, "message": "no function a"}
+            harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, **failure))
+        else:
+            harness.deliver(call_worker.heartbeat())
+            harness.advance(seconds=(task.due_at - harness.now).total_seconds())
+    assert (harness.now - started).total_seconds() == 600
+    assert (task.cause, task.message, task.visible_attempt, task.tries) == ("rejected", "no function a", 1, 1)
+
+
 def test_non_retryable_cause_fails_task_immediately(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(retries={"count": 5, "on": ["timeout"]})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.EXIT))

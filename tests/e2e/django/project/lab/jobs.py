@@ -3,6 +3,7 @@ import signal
 import threading
 import time
 from datetime import date
+from functools import wraps
 from pathlib import Path
 
 from django.db import connection
@@ -21,6 +22,8 @@ def record_call(call):
         yield
     except Exception as error:
         Path(f"{call.id}.hook").write_text(f"{call.function} raised {type(error).__name__}")
+        with Path(f"{call.id}.retries").open("a") as file:
+            file.write(f"{call.will_retry(error)} {call.arguments}\n")
         raise
     Path(f"{call.id}.hook").write_text(f"{call.function} returned")
 
@@ -35,6 +38,11 @@ def describe_process(megabytes=0):
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)
     grown.append(b"x" * (megabytes * 2**20))
     return os.getpid()
+
+
+@task(worker="default")
+def find_parent():
+    return os.getppid()
 
 
 @task(worker="default")
@@ -74,7 +82,7 @@ def wait_for_file(name):
 def use_gateway(url):
     """Use a TCP port without a token, as in a fleet."""
     with Client(url, token="") as client:
-        child = client.submit_call(double, [21])
+        child = client.get_call(client.submit_call(double, [21]).id)
         try:
             client.create_login_url()
         except ForbiddenError as error:
@@ -94,6 +102,61 @@ def add(values):
 @task(worker="default", schedule="0 3 * * *", retries=2)
 def nightly(day: date = date(2027, 1, 2)):
     return day.year
+
+
+def add_owner(function):
+    @wraps(function)
+    def call(*args, **kwargs):
+        return [args, kwargs, function("ada", *args, **kwargs)]
+
+    return call
+
+
+def load_name(function):
+    @wraps(function)
+    def call(pk):
+        return function(f"sample {pk}")
+
+    return call
+
+
+@task(worker="default")
+@add_owner
+def greet(owner, word, end=""):
+    return f"{word} {owner}{end}"
+
+
+@task(worker="default")
+@load_name
+def label(name):
+    return name
+
+
+@task(worker="default", retries={"count": 1, "delay": 0, "on": [KeyError]})
+def look_up(key):
+    return {}[key]
+
+
+@task(worker="default")
+def count_samples():
+    return Sample.objects.filter(name="none").count()
+
+
+@task(worker="default")
+def measure(text):
+    return len(text)
+
+
+@task(worker="default")
+def read_grown():
+    return grown[-1:]
+
+
+@workflow(worker="default")
+def uses_state(password: str, *, change: bool) -> list:
+    Sample.objects.filter(name="none").first()
+    grown.extend([b"changed"] if change else [])
+    return [count_samples(), measure(f"pre{password}"), len(read_grown()) < 2, "x" * 20_000]
 
 
 @task
