@@ -1932,6 +1932,13 @@ components:
           maxItems: 17
           title: Retried Causes
           type: array
+        retries:
+          anyOf:
+          - additionalProperties: true
+            type: object
+          - type: 'null'
+          default: null
+          title: Retries
         token:
           anyOf:
           - pattern: ^[0-9a-f]{32}$

@@ -44,7 +44,8 @@ def find_users(graph: grimp.ImportGraph, module: str) -> set[str]:
 
 def test_every_library_module_is_shared_or_public() -> None:
     graph = grimp.build_graph("warrener", "warrener_services", "warrener_plugins", cache_dir=None)
-    for launcher in ("warrener.local.python_runs", "warrener.local.direct_calls"):  # These are imported by name.
+    launchers = ("warrener.local.python_runs", "warrener.local.direct_calls", "warrener.client.delayed_calls")
+    for launcher in launchers:  # These are imported by name.
         graph.add_import(importer="warrener.sdk.decorators", imported=launcher)
     modules = [module for module in graph.find_descendants("warrener") if not graph.find_children(module)]
     users = {module: find_users(graph, module) for module in modules}
