@@ -33,7 +33,7 @@ WITHOUT_JSON = {
         f"serve {service}": "it runs a service"
         for service in (
             *("scheduler", "gateway", "gossip", "env_setup", "data_staging", "job_submission"),
-            *("agent", "app", "autoscaler", "external", "worker"),
+            *("agent", "app", "autoscaler", "django", "external", "worker"),
         )
     },
 }

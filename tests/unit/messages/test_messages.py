@@ -20,6 +20,7 @@ from warrener.messages.file_requests import FilesRequest
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
 from warrener.model import task_queues
+from warrener.model.call_tokens import sign_run
 from warrener.model.task_kinds import TaskKind
 from warrener_services.scheduler.dispatch.batches import _serialize_each, _serialize_message
 from warrener_services.scheduler.tick.tick import Tick
@@ -340,6 +341,7 @@ def test_serialized_dispatches_match_model(harness: SchedulerHarness) -> None:
             timeout_s=90.0 if row.name == "full" else None, lease_s=120.0 if row.name == "full" else 30.0,
             on_lost="hold" if row.name == "full" else "retry", project=row.project,
             retried_causes=[FailureCause.STAGE, FailureCause.TIMEOUT] if row.name == "full" else [],
+            run_signature=None if row.name == "full" else sign_run(harness.config.keys.claims.call_token_key, row.run),
         )
         for row in rows
     ]  # fmt: skip

@@ -209,9 +209,17 @@ def test_options_have_the_names_of_the_yaml_fields() -> None:
         "isolate",
         "once",
         "private_arguments",
+        "schedule",
+        "soft_timeout",
     }
     workflow_fields = list_fields("ScheduleSpec") | schema["properties"].keys()
-    assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date", "inputs", "driver"}
+    assert WorkflowOptions.__annotations__.keys() - workflow_fields == {
+        "name",
+        "logical_date",
+        "inputs",
+        "driver",
+        "worker",
+    }
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ EXCEPTIONS = {
     "warrener.sdk.workflow_function.omitted_calls": "It is a part of `driver_process`.",
     "warrener.sdk.workflow_function.function_effects": "It is a part of `driver_process`.",
     "warrener.sdk.workflow_function.unseen_effects": "It is a part of `driver_process`.",
+    "warrener.sdk.workflow_function.streams": "It is a part of `driver_process` and of `workflow_host`.",
     "warrener.sdk.snakefile": "Snakemake imports its executor by name.",
     "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
     "warrener.local.executor_arguments": "It is a part of `executor_runs`.",

@@ -15,6 +15,7 @@ commands.py          pauses, priorities and cancellations
 reuse/               the result cache
 
 linked_runs.py       what a resumed run takes over
+
 maps.py              `for_each`
 
 dependencies.py      starts, skips or fails the successors of finished tasks

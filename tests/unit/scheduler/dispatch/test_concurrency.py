@@ -72,6 +72,9 @@ def test_long_queue_keeps_its_order_and_uses_all_its_slots(cluster: ClusterHarne
     for _ in range(12):
         runs.append(cluster.submit({"a": sleep_job(20)}, top=top))
         cluster.run_for(0.1)
-    cluster.run_for(30)
-    states = "".join(cluster.first_scheduler.get_run(run).state[0] for run in runs)
-    assert states == ("s" * maximum + "r" * maximum + "a" * 12)[:12]
+    cluster.run_for(130)
+    assert [start.dispatch.run for start in cluster.starts] == runs
+    delays_s = [
+        later.at_s - earlier.ends_s for earlier, later in zip(cluster.starts, cluster.starts[maximum:], strict=False)
+    ]
+    assert 0 <= min(delays_s) <= max(delays_s) <= 2
