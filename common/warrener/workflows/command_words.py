@@ -122,6 +122,21 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
     return [*words, BACKGROUND_WORD] if is_left_running else words
 
 
+def split_pipelines(script: str) -> list[list[list[str]]]:
+    """Return the words of each command in each pipeline of a script, with the files after `<` but not after `>`."""
+    pipelines: list[list[list[str]]] = [[[]]]
+    is_target = False
+    for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
+        if token[0] in ("|", "(", ")", "`"):
+            pipelines[-1].append([])
+        elif token.lastgroup == "separator":
+            pipelines.append([[]])
+        elif token.lastgroup == "word" and not is_target:
+            pipelines[-1][-1].append(_unquote(token[0], {}))
+        is_target = token.lastgroup == "write"
+    return pipelines
+
+
 def list_variable_words(script: str) -> list[CommandWord]:
     """Return the variables that a shell script may take from its environment."""
     assigned_at = {

@@ -1,4 +1,4 @@
-"""Detects changes to the lists of packages that the loader has embedded in a definition.
+"""Detects changes to the lists of packages and the template files that the loader has embedded in a definition.
 
 A run's definition never changes, so the run cannot follow such an edit. A rerun must be rejected instead.
 """

@@ -119,7 +119,7 @@ class TaskAdapter:
 
     def _adapt_string(self, text: str, path: JsonPath) -> Json:
         match path:
-            case ("description",) | ("files", _):
+            case ("description",) | ("files", *_):
                 return text
             case ("needs", _) | ("needs", _, "task") | ("together", "with", *_):
                 return self._names.get(text, text)
@@ -156,7 +156,9 @@ class TaskAdapter:
                 continue
             adapted = self._adapt_tokens(piece, path)
             # A script needs the template, which quotes the value. In a path, plain text can be matched with others.
-            is_plain = adapted.values and isinstance(adapted.values[0], str) and path[-1] != "shell"
+            is_plain = (
+                adapted.values and isinstance(adapted.values[0], str) and path[-1] != "shell" and path[0] != "templates"
+            )
             pieces.append(adapted.values[0] if is_plain else f"{{{{{adapted.text}}}}}")
         return "".join(pieces)
 

@@ -5,6 +5,7 @@ A workflow can reference files in its directory. Their contents are embedded in 
     include: [mapping.yaml]               the file's tasks and parameters become the workflow's own
     config: config.yaml                   the file has defaults for parameters
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
+    templates: {deck.in: deck.tmpl}       the file is rendered for a job
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
 workflow may be untrusted. `embedded_files.py` detects later edits.
@@ -36,6 +37,7 @@ from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.workflows.embedded_files import EMBEDDED_FILES_FIELD, RecordingFileReader
 from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.rendered_files import inline_template_files
 from warrener.workflows.software_files import SoftwareFileInliner
 from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.base import validate_model
@@ -103,6 +105,7 @@ def load_workflow(
             locate = _locate_in_config(config, locate)
         value = read_layers(value, config, locate, types)
         value = inline_software_files(value, directory, problems)
+        value = inline_template_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         if directory.digests:
@@ -296,6 +299,10 @@ class _Includer:
                     beside = os.path.normpath(f"{parent}/{word}")
                     advice = f"write {beside} if you mean that file, or else rename it"
                     _fail(locate(path), f"{word} is relative to the top-level workflow, not to this file; {advice}")
+        problems: list[ValidationProblem] = []
+        body = inline_template_files(body, self._reader, problems)  # The parameters of its entry apply to them too.
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, locate))
         return body, locate
 
 

@@ -58,11 +58,11 @@ from warrener.workflows.planning.map_items import (
 )
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
-from warrener.workflows.planning.unresolved_spec import build_context, render_spec
+from warrener.workflows.planning.unresolved_spec import build_context, may_read_tasks, render_spec
 from warrener.workflows.spec.base import UNRENDERED_CONTEXT
 from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import is_glob, to_star_pattern
-from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths
+from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths, list_written_files
 from warrener.workflows.spec.task_kinds import JobSpec, is_job, prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
@@ -277,7 +277,7 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     staged = [item.get("to") for items in stages for item in items if isinstance(item, dict)]
     written = [*(path for job in jobs for path in list_paths(job.get("outputs"))), *staged]
     not_sources = [get_glob_path(path) for path in written if isinstance(path, str)]
-    not_sources += [name for job in jobs if isinstance(job.get("files"), dict) for name in job["files"]]
+    not_sources += [name for job in jobs for name in list_written_files(job)]
     index = PathIndex([*filter(None, not_sources), "results", ".warrener"])
     found = set[str]()
     for word in words:
@@ -440,8 +440,9 @@ class KnownRun:
         fields = get_item_fields(task.spec)
         if "size" in fields:
             return (item for _, chunk in task.items for item in parse_item_chunk(chunk)), True
+        has_open_matrix = may_read_tasks([fields.get(name) for name in ("matrix", "include", "exclude")])
         if "source" not in fields:
-            return None, fields.keys().isdisjoint(("over", "matrix"))
+            return None, not has_open_matrix and "over" not in fields
         with_upstream = task.n in self.preceded
         try:
             if (listing := self._get_listing(task.n)) is None:
@@ -456,7 +457,7 @@ class KnownRun:
             raise
         except (TaskFailedError, OSError):
             return None, False
-        return texts or None, not (source.produced or with_upstream)
+        return texts or None, not (source.produced or with_upstream or has_open_matrix)
 
     def _list_matches(self, listing: ListingSpec) -> list[Json] | None:
         """Return the items of a glob, or None if there are too many, but an upstream task may replace them."""
@@ -468,6 +469,10 @@ class KnownRun:
             if source.in_run and has_overlap(outputs, _list_source_paths(source)):
                 return None
             raise
+
+    def knows_all_items(self, n: int) -> bool:
+        """Return whether the `items` of a task, and their names, are those that it will have."""
+        return n in self.items and n not in self._partial
 
     def list_items(self, n: int) -> list[Mapping[str, Json]]:
         """Return the known variables for each instance of a task. One without any stands for the unknown ones."""
@@ -685,7 +690,7 @@ class KnownRun:
         if (
             (script := task.spec.get("script"))
             and TEMPLATE_OPEN not in script
-            and script not in task.spec.get("files", ())
+            and script not in list_written_files(task.spec)
         ):
             yield (*task.spec_path, "script"), normalize_path(script), ""
         if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
@@ -705,7 +710,7 @@ class KnownRun:
                 ]
             else:
                 found = [(name, "") for name in self._parser.render(text, {}) if isinstance(name, str)]
-            inline = task.spec.get("files", ())
+            inline = list_written_files(task.spec)
             yield from (((*task.spec_path, *location), name, at) for name, at in found if name and name not in inline)
 
     def _may_exist_only_on_workers(self, name: str) -> bool:

@@ -27,7 +27,19 @@ from warrener.workflows.yaml_reader import (
 ValuesFile = tuple[Mapping[str, Json], Locator]
 """The values of a file as they are written, and what formats their paths for error messages."""
 _EMPTY_WORKFLOW_FIELDS = ("description", "params", "config", "values", "include", "defaults", "finally", "calendars")
-_EMPTY_JOB_FIELDS = ("inputs", "outputs", "temporary", "optional", "log", "env", "files", "params", "args", "kwargs")
+_EMPTY_JOB_FIELDS = (
+    "inputs",
+    "outputs",
+    "temporary",
+    "optional",
+    "log",
+    "env",
+    "files",
+    "templates",
+    "params",
+    "args",
+    "kwargs",
+)
 _EMPTY_DEFAULT_FIELDS = ("limits", "requires", "prefer", "target_options")
 """In a task, these must have a value, because an empty one might keep or remove what `defaults` has."""
 

@@ -67,6 +67,7 @@ echo ./.command.sh >"$HISTFILE"
 exec /bin/sh
 """
 """Starts the user's shell. A startup file could put other software before that of the job, so none is read."""
+_MAX_SHOWN_LINES = 30
 _FIRST_UNUSED_NUMBER = 500_000_000
 """No task has such a number, so the directories, the checkpoint and the kept files of real attempts stay untouched."""
 _STATUS_INTERVAL_S = 2.0
@@ -145,6 +146,12 @@ def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView)
         if spec.get("workdir") == "project":
             print_stderr("The job itself works in the project, where it also sees files that it does not declare.")
         print_stderr("\n".join(format_command_lines(read_command(client, task))))
+        for name in spec.get("rendered_files", ()):
+            lines = spec["files"][name].splitlines()
+            print_stderr(f"{format_one_line(name)}, as it was rendered:")
+            print_stderr("\n".join(f"  {format_one_line(line)}" for line in lines[:_MAX_SHOWN_LINES]))
+            if len(lines) > _MAX_SHOWN_LINES:
+                print_stderr(f"  … and {len(lines) - _MAX_SHOWN_LINES:,} more lines")
         print_stderr(f"To run it: {'; '.join(f'./{name}' for name in scripts)}")
         return run_shell()
 

@@ -120,12 +120,13 @@ def _check_cached(tasks: Sequence[TaskPlan]) -> None:
 
 
 class _Wanted:
-    """What is needed of a task: everything, or the items with some values and those that write some paths."""
+    """What is needed of a task: everything, or the items with some values, paths or keys."""
 
     def __init__(self) -> None:
         self.is_whole = False
         self.values = dict[str, Mapping[str, Json]]()
         self.paths = set[str]()
+        self.names = set[str]()
 
     def add_values(self, variables: Mapping[str, Json], names: Sequence[str]) -> None:
         values = {name: variables[name] for name in names if name in variables}
@@ -160,14 +161,25 @@ class _Search:
             self.wanted[task.n].is_whole = True
             return [path for output in self._outputs[task.n] for path in output.render({})]
         for task, item in items:
-            if f"{task.name}[{item.key}]" == request:
+            if f"{task.name}[{item.key}]" == request and UNKNOWN not in item.variables.values():
                 self.wanted[task.n].add_values(item.variables, [*item.variables])
                 return [*item.outputs]
+        map_name, _, key = request.removesuffix("]").partition("[")
+        if key and (task := next((task for task in tasks if task.name == map_name and task.is_map), None)):
+            if not self._run.knows_all_items(task.n):
+                self.wanted[task.n].names.add(key)
+                return [path for output in self._outputs[task.n] for path in output.render({})]
+            names = [f"{map_name}[{item.key}]" for item in self._run.items[task.n]]
+            hint = suggest_name(request, names[:5_000]) or "".join(f"; the first is {name}" for name in names[:1])
+            raise InvalidRequestError(f"{map_name} has no item {key}{hint}")
         # The published path comes first, because an output that is not known yet may match anything.
         for path in filter(is_inner_path, (name.removeprefix(f"{self._results_dir}/"), name)):
             selector = ItemSelector((), [path])
-            if writers := {task.n for task, item in items if selector.matches({}, item.outputs)}:
-                for n in writers:
+            matches = [(task.n, item) for task, item in items if selector.matches({}, item.outputs)]
+            if matches:
+                # `*/spots/*` would also match inside figure.png, if that were a directory.
+                likely = {n for n, item in matches if self._is_likely_writer(n, item, path)}
+                for n in likely or {n for n, _ in matches}:
                     self.wanted[n].paths.add(path)
                 return [path]
         known = [*(task.name for task in tasks), *(path for _, item in items for path in item.outputs)]
@@ -175,12 +187,20 @@ class _Search:
         hint = suggest_name(name, similar[:5_000]) or "; give the path as it is in the outputs of a task"
         raise InvalidRequestError(f"no task writes {request}{hint}")
 
+    def _is_likely_writer(self, n: int, item: MapItem, path: str) -> bool:
+        """Return whether an output matches a pattern without being taken for a directory because of a mere `*`."""
+        names = path.split("/")
+        if any(output.text.endswith("/") for output in self._outputs[n]):
+            return True
+        depths = (output.count("/") for output in item.outputs if may_overlap(output, path))
+        return any(depth >= len(names) - 1 or names[depth] != "*" for depth in depths)
+
     def describe_items(self, task: TaskPlan) -> Json:
         """Return the `ItemSelection` of a task so far, or None if all of it is selected."""
         wanted = self.wanted[task.n]
         if wanted.is_whole or "for_each" not in task.spec:
             return None
-        return {"values": [*wanted.values.values()], "paths": sorted(wanted.paths)}
+        return {"values": [*wanted.values.values()], "paths": sorted(wanted.paths), "names": sorted(wanted.names)}
 
     def find_rewritten(self) -> dict[str, list[str]]:
         """Return the `TouchSelection.rewritten`: the fixed outputs of later tasks, and those that are also inputs."""
@@ -210,9 +230,10 @@ class _Search:
         for task in (tasks[n] for n in reversed(order) if n in self.wanted):
             wanted = self.wanted[task.n]
             selected = [*self._iter_selected(task)]
-            if selected or wanted.is_whole or wanted.values or task.n in kept:
+            if selected or wanted.is_whole or wanted.values or wanted.names or task.n in kept:
                 kept.add(task.n)
                 kept.update(self._add_needs(task, selected))
+                self._add_needs_of_named_items(task)
                 self._add_named(task)
         for task in (tasks[n] for n in order if tasks[n].policy.is_finally):  # A cleanup still runs, but no report.
             needs = {*task.needs, *task.spec.get("task_numbers", {}).values()}
@@ -220,6 +241,16 @@ class _Search:
                 kept.add(task.n)
                 self.wanted[task.n].is_whole = True
         return [tasks[n] for n in sorted(kept)]
+
+    def _add_needs_of_named_items(self, task: TaskPlan) -> None:
+        """Select what items need of which only the keys are known: the same keys in a chain, and else whole tasks."""
+        names = self.wanted[task.n].names
+        followed = {link.n for link in list_links(_get_fields(task)) if link.is_followed and not link.inputs}
+        for n in {*task.needs, *task.file_needs} if names else ():
+            if n in followed:
+                self.wanted[n].names.update(names)
+            else:
+                self.wanted[n].is_whole = True
 
     def _add_named(self, task: TaskPlan) -> None:
         """Select the upstream outputs that a single job gets because its command names them, as in `cat logs/*`."""

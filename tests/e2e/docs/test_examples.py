@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -73,6 +74,45 @@ def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Pa
         assert example.terminal.run("run", "variants.yaml", "--force").returncode == 1
         gathers = {name for name in list_executed(example) if name.startswith(("somatic", "merge[P1"))}
         assert gathers == {"merge[P1N]", "somatic[P0]", "somatic[P2]"}
+
+
+# ── ising-sweep ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+ISING_IN_BASH = """
+cc -O2 -o plain ising.c -lm
+tail -n +2 conditions.csv | while IFS=, read -r condition temperature size; do
+    for seed in 0 1 2; do ./plain <(echo temperature $temperature size $size sweeps 500 seed $seed); done |
+        awk -v T=$temperature '{sum += $1} END {print T, sum / NR}' | cmp - "results/means/$condition.txt"
+done
+"""
+
+
+def test_ising_sweep_is_no_longer_than_its_snakefile() -> None:
+    own, other = ((EXAMPLES / "ising-sweep" / name).read_text() for name in ("ising.yaml", "Snakefile"))
+    assert len(own.splitlines()) <= len(other.splitlines())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("cc") is None, reason="This needs a C compiler.")
+def test_ising_sweep_equals_bash_and_reruns_only_what_a_change_concerns(tmp_path: Path) -> None:
+    with copy_example("ising-sweep", tmp_path) as example:
+        example.run("warrener run")
+        example.run("cat")
+        subprocess.run(["bash", "-euo", "pipefail", "-c", ISING_IN_BASH], cwd=example.directory, check=True)
+        assert (example.directory / "results/magnetization.png").read_bytes().startswith(PNG_SIGNATURE)
+
+        with (example.directory / "conditions.csv").open("a") as sheet:
+            sheet.write("frozen,1,8\n")
+        example.terminal.check_output("run", "ising.yaml")
+        assert list_executed(example) == {*(f"simulate[frozen,{seed}]" for seed in range(3)), "mean[frozen]", "plot"}
+
+        deck = example.directory / "deck.template"
+        deck.write_text(deck.read_text().replace("{{ size | int }}", "{{ [size | int, 16] | max }}"))
+        example.terminal.check_output("run", "ising.yaml")
+        assert list_executed(example) == {*(f"simulate[frozen,{seed}]" for seed in range(3)), "mean[frozen]", "plot"}
+
+        example.terminal.check_output("run", "ising.yaml", "-p", "seeds=4")
+        assert {name[-2:] for name in list_executed(example) if name.startswith("simulate")} == {"3]"}
 
 
 # ── sequence-portal ─────────────────────────────────────────────────────────────────────────────────────────────

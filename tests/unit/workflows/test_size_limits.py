@@ -51,7 +51,7 @@ def validate(project: Path, **fields: Any) -> str:
         ({"for_each": {"matrix": dict.fromkeys("abcdef", TEN)}}, "1,000,000 items exceed max_items (100,000)"),
         (
             {"for_each": {"matrix": {"a": TEN, "b": TEN}, "exclude": [{"a": 1}], "max_items": 10}},
-            "the combinations exceed max_items (10)",
+            "there are more than 10 rows; raise max_items",
         ),
         ({"shell": "echo {{ 1 }}" + " " * 70_000}, "at most 65536 characters"),
         ({"shell": "echo {{ " + "-" * 50 + "1 }}"}, "nested more than 40 levels deep"),

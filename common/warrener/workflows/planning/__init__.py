@@ -6,6 +6,10 @@ item_rules.py               finds the item variables of each task, and the tasks
 item_builder.py             builds the items of a task, each with the upstream items that it reads
 item_paths.py               renders the paths of items, and finds the items that write a path
 tables.py                   joins the tables of a map, and splits its lists into lines
+matrix.py                   turns a matrix into a table
+item_names.py               names items by their values
+unquoted_values.py          finds the values that need no quotes in a script
+rendered_files.py           checks the files that a job renders from `templates`
 file_dependencies.py        the dependencies that follow from inputs and outputs
 companions.py               finds the outputs that lie beside the inputs of other jobs, such as indexes
 path_patterns.py            compares paths that contain wildcards and templates

@@ -69,9 +69,11 @@ from warrener.workflows.planning.plan import (
     validate_constant_conditions,
     validate_constant_templates,
 )
+from warrener.workflows.planning.rendered_files import check_rendered_files
 from warrener.workflows.planning.shared_directories import find_replaced_directories
 from warrener.workflows.planning.stored_plan import decode_plan, dump_tasks, encode_plan, load_tasks
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
+from warrener.workflows.planning.unquoted_values import mark_unquoted_values
 from warrener.workflows.planning.unresolved_spec import validate_spec
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.base import get_size_error
@@ -85,6 +87,7 @@ from warrener.workflows.spec.secrets import extract_secrets
 from warrener.workflows.spec.task import TaskSpec, get_limit_family
 from warrener.workflows.spec.task_parser import find_unretried_defaults
 from warrener.workflows.spec.template_checks import (
+    describe_names_in_files,
     find_constant_date_formats,
     find_unrendered_templates,
 )
@@ -102,7 +105,7 @@ _MAX_CACHED_LENGTH = 512 * 1024
 The cache pays off because submissions usually repeat the same workflow.
 """
 _MAX_STORED_PLAN_LENGTH = 16 * 1024 * 1024
-_FOLLOWER_FIELDS = ("as", "max_items", "max_parallel", "tolerate", "on_failure")
+_FOLLOWER_FIELDS = ("as", "columns", "max_items", "max_parallel", "tolerate", "on_failure")
 """The `for_each` fields that still apply to a map that takes its items from another map."""
 _INFERRED_FIELDS = (
     "produced",
@@ -158,13 +161,18 @@ class WorkflowDefinition:
 
     @classmethod
     def parse(
-        cls, definition: Mapping[str, Json], *, locate: Callable[[JsonPath], str] = format_location
+        cls,
+        definition: Mapping[str, Json],
+        *,
+        locate: Callable[[JsonPath], str] = format_location,
+        is_generated: bool = False,
     ) -> WorkflowDefinition:
         """Validate a definition of at most `MAX_WORKFLOW_BYTES`.
 
         Args:
             definition: The workflow, with the same structure as the YAML file.
             locate: Formats the location of a problem. The default format is `tasks.plot.argv[2]`.
+            is_generated: Whether a workflow function has built it. Its texts may then be data, and are always quoted.
 
         Raises:
             InvalidWorkflowError: If the definition is invalid. The error lists all problems.
@@ -179,9 +187,9 @@ class WorkflowDefinition:
         text = dump_json_unicode(dict(definition))
         if message := get_size_error(text):
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
-        if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
+        if locate is format_location and not is_generated and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)
-        return _parse_definition(json.loads(text), locate)
+        return _parse_definition(json.loads(text), locate, is_generated=is_generated)
 
     @classmethod
     def parse_json(cls, text: str) -> WorkflowDefinition:
@@ -301,7 +309,7 @@ class WorkflowDefinition:
             problems = [] if problems is None else problems
             parsed = self._get_tasks(context, problems)
             relative = get_project_paths(self.params, filled, self.directory)
-            tasks, size = plan_tasks(parsed, context, run.priority, problems, command_params=relative)
+            tasks, size = plan_tasks(parsed, context, run, problems, command_params=relative)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context)
         if run.is_throttled and "" not in self.groups:
@@ -370,6 +378,7 @@ def _parse_definition(
     locate: Callable[[JsonPath], str],
     *,
     accepted: bool = False,
+    is_generated: bool = False,
 ) -> WorkflowDefinition:
     """Validate a definition, and build the `WorkflowDefinition` without copying it.
 
@@ -377,12 +386,17 @@ def _parse_definition(
         definition: The workflow as JSON.
         locate: Formats the location of a problem.
         accepted: Whether to skip the checks that the definition has already passed at submission.
+        is_generated: See `WorkflowDefinition.parse`.
     """
     problems: list[ValidationProblem] = []
     workflow = fields.parse_workflow_spec(definition, problems)
     graph = None
     if workflow is not None:
-        workflow = replace(workflow, tasks=infer_item_rules(workflow.tasks, problems))
+        with_rules = infer_item_rules(workflow.tasks, problems)
+        workflow = replace(workflow, tasks=mark_unquoted_values(with_rules, workflow.params, is_generated=is_generated))
+        problems.extend(
+            problem for task in with_rules if "templates" in task.spec for problem in check_rendered_files(task)
+        )
         if workflow.application is not None:
             from warrener.workflows.planning.user_data import restrict_user_data
 
@@ -469,6 +483,8 @@ class _DeclaredGraph:
     references: Sequence[TaskTemplateReferences]
     edges: Sequence[TaskEdges]
     directory_fields: Mapping[str, Json]
+    written: Mapping[str, Json]
+    """The tasks as they are written."""
     files: FileDependencies = field(default_factory=lambda: FileDependencies({}, needs_params=False))
 
     def infer_files(self, known: Mapping[str, Json] | None, problems: list[ValidationProblem]) -> FileDependencies:
@@ -506,7 +522,7 @@ def _build_graph(
     directory_fields = {name: definition[name] for name in WORKFLOW_DIRECTORY_FIELDS if name in definition}
     if (code := definition.get("code")) and fields.UploadSpec.model_validate(code).has_sources:
         directory_fields["code"] = code["digest"]
-    graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields)
+    graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields, definition["tasks"])
     files = graph.infer_files(None, problems)
     return None if problems else replace(graph, files=files)
 
@@ -660,7 +676,8 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
 
     `uses` has all item variables of its templates, and `labels` those outside of `inputs`. `lists` has the inputs that
     are written together in one list, and `patterns` those with `*` and a variable that no link restricts to the item's
-    own files. The other entries are those of `ItemRule` and `TaskFileDependencies`.
+    own files. `unrendered` has the error for each name that must not be a column. The other entries are those of
+    `ItemRule` and `TaskFileDependencies`.
     """
     task = graph.workflow.tasks[n]
     files = graph.files.by_task.get(n, _NO_FILES)
@@ -683,6 +700,7 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
             "wildcards": [*rule.wildcards],
             "labels": list_free_names(replace(task, spec=task.spec | {"inputs": ["."] * len(inputs)})),
             "lists": group_listed_inputs(task),
+            "unrendered": describe_names_in_files(graph.written.get(task.name, {})) if has_tables else None,
             "alternatives": group_alternatives(files.alternatives),
             "optional_gathers": files.optional_gathers,
             "unordered_outputs": selection.unordered_outputs.get(task.name) if selection else files.unordered_outputs,

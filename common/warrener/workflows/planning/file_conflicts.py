@@ -117,7 +117,7 @@ def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
             if TEMPLATE_OPEN not in text or not (names := compile_template(text).references.names):
                 yield _FileUse(n, normalize_path(text), field == "outputs")
             elif field == "outputs" and task.for_each is not None and names <= {*task.item_rule.names}:
-                items = task.for_each.source_key if task.for_each.table else task.item_rule.list_id
+                items = task.for_each.source_key if task.for_each.has_open_columns else task.item_rule.list_id
                 yield _FileUse(n, normalize_path(text), is_output=True, items=items)
 
 

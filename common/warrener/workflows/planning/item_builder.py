@@ -36,6 +36,7 @@ from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.model.task_states import TaskState
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
+from warrener.workflows.planning.item_names import choose_names, is_valid_name
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
@@ -43,14 +44,23 @@ from warrener.workflows.planning.map_items import (
     MapItem,
     check_item_count,
     get_item_fields,
+    is_table,
     iter_custom_keys,
     iter_items,
     list_links,
     parse_alternatives,
+    resolve_matrix,
     resolve_values,
 )
-from warrener.workflows.planning.tables import ItemTable, format_values, iter_lines, join_tables, read_item_table
-from warrener.workflows.spec.control_flow import RESERVED_NAMES
+from warrener.workflows.planning.tables import (
+    ItemTable,
+    TableRow,
+    format_values,
+    iter_lines,
+    join_tables,
+    read_item_table,
+)
+from warrener.workflows.spec.control_flow import is_variable_name
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
 from warrener.workflows.templates.filters import (
@@ -64,7 +74,6 @@ Steps = Generator[None, None, T]
 """A computation that yields after each small piece of work, and returns its result."""
 MAX_ITEM_EDGES: Final = 2_000_000
 """The maximum number of joined rows, and of dependencies on upstream items, for all items of one task together."""
-_NAME_PATTERN: Final = re.compile(r"(?:\w|\*)[\w.+@=,:* -]{0,99}(?<! )")
 
 
 class ItemResult(NamedTuple):
@@ -95,6 +104,7 @@ def finish(steps: Steps[T]) -> T:
 def build_items(
     spec: Mapping[str, Json], context: Mapping[str, Json], linked: Sequence[LinkedItems | None], *,
     listed: Iterable[Json] | None = None, is_partial: bool = False, notes: list[str] | None = None,
+    has_old_names: bool = False,
 ) -> Steps[list[MapItem]]:  # fmt: skip
     """Build the items of a map, or the only item of a task that gathers.
 
@@ -107,11 +117,13 @@ def build_items(
         is_partial: Whether some lists or files are not known yet, as before the run. A variable that would come from
             those is `UNKNOWN`, so that one item stands for all the real ones.
         notes: Gets a line for each table of which something was skipped.
+        has_old_names: See `RunRow.has_old_names`.
 
     Raises:
         TemplateError: If the items are invalid. The message starts with the table's line, if there is one.
     """
-    builder = _ItemBuilder(spec, context, is_partial=is_partial, on_note=([] if notes is None else notes).append)
+    on_note = ([] if notes is None else notes).append
+    builder = _ItemBuilder(spec, context, is_partial=is_partial, on_note=on_note, has_old_names=has_old_names)
     return builder.build(linked, listed)
 
 
@@ -182,8 +194,9 @@ class _Group(NamedTuple):
 class _ItemBuilder:
     def __init__(
         self, spec: Mapping[str, Json], context: Mapping[str, Json], *,
-        is_partial: bool, on_note: Callable[[str], object],
+        is_partial: bool, on_note: Callable[[str], object], has_old_names: bool,
     ) -> None:  # fmt: skip
+        self._has_old_names = has_old_names
         self._spec = spec
         self._on_note = on_note
         self._table: ItemTable | None = None
@@ -228,15 +241,25 @@ class _ItemBuilder:
             yield from self._check_own_files(groups, ItemPath(text, self._context))
         items = []
         for group in groups:
-            variables = group.item.variables
-            outputs = (name for path in self._outputs for name in path.render(variables))
-            if self._selector is None or self._selector.matches(variables, outputs):
+            if self._may_be_selected(group.item):
                 items.append(self._complete(group))
             yield
         yield from self._check_outputs(items)
         if self._mistakes:
             raise TemplateError("; ".join(self._mistakes))
-        return (yield from self._name_items(items)) if items and not items[0].key else items
+        return self._select_named((yield from self._name_items(items)) if items and not items[0].key else items)
+
+    def _may_be_selected(self, item: MapItem) -> bool:
+        if self._selector is None or (self._selector.names and (self._is_partial or not item.key)):
+            return True
+        outputs = (name for path in self._outputs for name in path.render(item.variables))
+        return self._selector.matches(item.variables, outputs, item.key)
+
+    def _select_named(self, items: list[MapItem]) -> list[MapItem]:
+        """Apply a selection by keys, now that all items have one."""
+        if self._selector is None or not self._selector.names or self._is_partial:
+            return items
+        return [item for item in items if self._selector.matches(item.variables, item.outputs, item.key)]
 
     def _report(self, item: MapItem, error: TemplateError) -> None:
         """Raise an error, or collect it if it is in the sheet of an application's user, who should learn of all."""
@@ -346,7 +369,7 @@ class _ItemBuilder:
         fields = self._fields
         if "size" in fields:
             yield from (MapItem(item.key, item.variables) for item in listed or ())
-        elif "table" in fields:
+        elif is_table(fields):
             yield from self._iter_table_items([*(listed or ())])
         elif "source" in fields and listed is None:
             yield MapItem("", {})
@@ -365,36 +388,62 @@ class _ItemBuilder:
                     raise
                 yield MapItem("", {})
                 return
-            yield from iter_items(fields, values, self._context)
+            yield from iter_items(fields, values, self._context, has_old_names=self._has_old_names)
         else:
             yield MapItem("", {})
 
     def _iter_table_items(self, files: Sequence[tuple[str, str]]) -> Iterator[MapItem]:
-        if not files:
+        fields = self._fields
+        if (table := self._build_table(files)) is None:
             yield MapItem("", {})
             return
+        self._table = table
+        name = fields["as"]
+        has_open_columns = "table" in fields or "group_by" in fields
+        names = [*filter(is_variable_name, table.columns)] if has_open_columns else fields.get("columns", ())
+        self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=table.origin))
+        limit = MAX_ITEM_EDGES if "group_by" in fields else fields.get("max_items", DEFAULT_MAX_ITEMS)
+        for count, (cells, origin) in enumerate(table.rows, 1):
+            item = MapItem("", {name: cells, **{column: cells.get(column) for column in names}}, origin=origin)
+            if count > limit:
+                raise _build_error(item, f"there are more than {limit:,} rows; raise max_items if this is intended")
+            yield item
+
+    def _build_table(self, files: Sequence[tuple[str, str]]) -> ItemTable | None:
+        """Return the joined sheets and matrix of the task's `for_each`, or None if they are not known yet."""
+        if "table" in self._fields and not files:
+            return None
+        if "matrix" not in self._fields:
+            return self._read_sheets(files, ())
+        try:
+            matrix = resolve_matrix(self._fields, self._context, TemplateOutputBudget(MAX_ITEMS_CHARS))
+        except TemplateError:
+            if self._is_partial:
+                return None
+            raise
+        names = [name for entry in (matrix.axes, *matrix.include, *matrix.exclude) for name in entry]
+        return matrix.to_table(self._read_sheets(files, names) if files else None)
+
+    def _read_sheets(self, files: Sequence[tuple[str, str]], matrix_names: Iterable[str]) -> ItemTable:
         name = self._fields["as"]
         templates = {field: value for field, value in self._spec.items() if field != "known"}
-        needed = {*self._keys, *self._fields.get("uses", ()), *_list_attributes(name, templates)} - {name}
-        table = self._table = reduce(join_tables, (read_item_table(*file, needed, self._on_note) for file in files))
-        # A column such as `run` or `read length` is only available as `item.run` or `item['read length']`.
-        names = [column for column in table.columns if column.isidentifier() and column not in RESERVED_NAMES]
-        self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=table.origin))
-        limit = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
+        needed = {*self._keys, *self._fields.get("uses", ()), *_list_attributes(name, templates), *matrix_names} - {
+            name
+        }
+        table = reduce(join_tables, (read_item_table(*file, needed, self._on_note) for file in files))
         # A column that names only the outputs is a label, even if an upload has the same name.
         labels = {name for path in self._outputs for name in path.names}
         labels.difference_update(name for path in self._inputs for name in path.names)
         attachments = _Attachments(self._fields.get("attachments", ()))
-        for count, (written, origin) in enumerate(table.rows, 1):
+
+        def resolve(row: TableRow) -> TableRow:
             cells = {
-                column: cell if column in labels else attachments.resolve(cell, origin)
-                for column, cell in written.items()
+                column: cell if column in labels else attachments.resolve(cell, row.origin)
+                for column, cell in row.cells.items()
             }
-            if count > limit:
-                raise TemplateError(
-                    f"{origin}: there are more than {limit:,} rows; raise max_items if this is intended"
-                )
-            yield MapItem("", {name: cells, **{column: cells[column] for column in names}}, origin=origin)
+            return TableRow(cells, row.origin)
+
+        return table._replace(rows=map(resolve, table.rows))
 
     def _check_columns(self, first: MapItem) -> None:
         sources = self._sources.values()
@@ -403,6 +452,9 @@ class _ItemBuilder:
         header = _Row({}, self._table.origin if self._table else re.sub(r":\d+(?=, |$)", ":1", origin))
         for name in columns.intersection(self._fields.get("wildcards", ())) & first.variables.keys():
             raise _build_error(header, f"{name} is a column, so write {{{{ {name} }}}} in outputs, and not {{{name}}}")
+        for name, message in self._fields.get("unrendered", {}).items():
+            if name.casefold() in map(str.casefold, columns):
+                raise _build_error(header, message)
         has_all_sources = all(source.rows for source in sources)  # Otherwise, not all columns are known.
         needed = (*self._keys, *self._fields.get("uses", ()))
         for name in needed if has_all_sources and not self._is_partial else ():
@@ -412,7 +464,7 @@ class _ItemBuilder:
                 )
                 found = (
                     f"the header has {known}; if that line is a title, start it with #"
-                    if self._table
+                    if "table" in self._fields
                     else f"it can use {known}"
                 )
                 if is_user_table(origin):
@@ -769,15 +821,30 @@ class _ItemBuilder:
         own, first = (
             format_values((name, one.variables[name]) for name in keys) or "these values" for one in (item, other)
         )
+        if self._upstream and (attribute := self._find_output_attribute(item)):
+            row, name = attribute
+            return _build_error(
+                item,
+                f"several items would write {path[:200]}; to gather them by {name}, write {{{{ {name} }}}} instead of "
+                f"{{{{ {row}.{name} }}}}, and so on, in the paths of this task and in the outputs that it reads",
+            )
         if own == first and item.origin:
             if is_user_table(item.origin):
                 return _build_error(item, f"{other.origin} also has {own}; rename or remove one of the two rows")
             message = f"duplicate key: {other.origin} also has {own}, so both would write {path[:200]}"
-            grouping = f", or gather such rows with group_by: [{', '.join(self._keys)}]" * ("table" in self._fields)
+            grouping = f", or gather such rows with group_by: [{', '.join(self._keys)}]" * is_table(self._fields)
             return _build_error(item, f"{message}; correct a row, or add a column to the outputs{grouping}")
         where = f" ({other.origin})" if other.origin else ""
         message = f"the items with {own} and with {first}{where} would both write {path[:200]}"
-        return _build_error(item, f"{message}; give each item its own outputs")
+        grouping = f", or gather them with group_by: [{', '.join(keys)}]" if own == first and self._table else ""
+        return _build_error(item, f"{message}; give each item its own outputs{grouping}")
+
+    def _find_output_attribute(self, item: MapItem) -> tuple[str, str] | None:
+        """Return the names in a template of the outputs such as `item.rate`, if that column is also a variable."""
+        for row in self._keys:
+            for name in sorted(_list_attributes(row, self._fields["outputs"]) & item.variables.keys()):
+                return row, name
+        return None
 
     def _name_items(self, items: list[MapItem]) -> Steps[list[MapItem]]:
         """Name items by the values in their outputs, or else by the first columns that tell them apart."""
@@ -787,27 +854,51 @@ class _ItemBuilder:
                 keyed.append(item._replace(key=key))
                 yield
             return keyed
-        columns = [name for name, value in items[0].variables.items() if isinstance(value, str)]
-        choices = [self._keys, columns[:1], columns[:2], columns[:3]]
-        for paths in (self._outputs, *([ItemPath(f"{{{{ {name} }}}}", {}) for name in names] for names in choices)):
-            named: dict[str, MapItem] = {}
-            for item in items:
-                values = {label: value for path in paths for label, value in path.list_values(item.variables).items()}
-                key = ",".join(map(str, values.values()))
-                other = named.get(key)
-                is_valid = _NAME_PATTERN.fullmatch(key)
-                if paths is self._outputs and values:  # `when` may select one of several rows for each output.
-                    if item.is_skipped and (other or not is_valid):
-                        continue
-                    if other and other.is_skipped:
-                        del named[key]
-                if key in named or not is_valid:
-                    break
-                named[key] = MapItem(key, *item[1:])
-                yield
-            else:
-                return [*named.values()]
+        for paths in self._list_name_sources(items[0]):
+            named = yield from self._describe_items(items, paths)
+            if not named:  # All of them are skipped.
+                return []
+            if names := choose_names([item.key for item in named], has_old_names=self._has_old_names):
+                return [MapItem(name, *item[1:]) for name, item in zip(names, named, strict=True)]
         return [item._replace(key=str(n)) for n, item in enumerate(items)]
+
+    def _list_name_sources(self, first: MapItem) -> list[list[ItemPath]]:
+        """Return the groups of templates whose values may name the items, the best one first."""
+
+        def to_paths(names: Iterable[str]) -> list[ItemPath]:
+            return [ItemPath(f"{{{{ {name} }}}}", {}) for name in names]
+
+        if self._has_old_names and "matrix" in self._fields and "table" not in self._fields:
+            return []
+        types = str if self._has_old_names else (str, int, float)
+        columns = [name for name, value in first.variables.items() if isinstance(value, types)]
+        choices = [self._outputs, *map(to_paths, (self._keys, columns[:1], columns[:2], columns[:3]))]
+        matrix = [name for name in self._fields.get("matrix", ()) if name in first.variables]
+        if matrix and "table" in self._fields:
+            choices.insert(2, to_paths(dict.fromkeys((*columns[:1], *matrix))))
+        elif matrix:
+            choices.insert(0, to_paths(matrix))
+        return [paths for paths in choices if any(path.names for path in paths)]
+
+    def _describe_items(self, items: Sequence[MapItem], paths: Sequence[ItemPath]) -> Steps[list[MapItem]]:
+        """Return the items with their values for some templates as their keys.
+
+        `when` may select one of several rows for each output, so a skipped row gives way to another with its outputs.
+        """
+        described: dict[int, MapItem] = {}
+        positions: dict[str, int] = {}
+        for n, item in enumerate(items):
+            values = {label: value for path in paths for label, value in path.list_values(item.variables).items()}
+            key = ",".join(map(str, values.values()))
+            yield
+            if paths is self._outputs:
+                if item.is_skipped and (key in positions or not is_valid_name(key, has_old_names=self._has_old_names)):
+                    continue
+                if key in positions and items[positions[key]].is_skipped:
+                    del described[positions[key]]
+                positions[key] = n
+            described[n] = MapItem(key, *item[1:])
+        return [*described.values()]
 
 
 def _list_attributes(variable: str, value: Json) -> set[str]:

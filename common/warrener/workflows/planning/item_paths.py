@@ -161,7 +161,8 @@ class PatternIndex:
 class ItemSelector:
     """Tests items against the fields of an `ItemSelection`."""
 
-    def __init__(self, values: Sequence[Mapping[str, Json]], paths: Iterable[str]) -> None:
+    def __init__(self, values: Sequence[Mapping[str, Json]], paths: Iterable[str], names: Iterable[str] = ()) -> None:
+        self.names = frozenset(names)
         self._values = values
         self._paths = OutputIndex()
         self._paths.add(0, paths)
@@ -172,6 +173,8 @@ class ItemSelector:
             if all(str(variables.get(name, UNKNOWN)) in (str(value), UNKNOWN) for name, value in values.items()):
                 yield values
 
-    def matches(self, variables: Mapping[str, Json] | None, outputs: Iterable[str]) -> bool:
-        """Return whether an item is selected by its outputs, or by its variables if they are given."""
+    def matches(self, variables: Mapping[str, Json] | None, outputs: Iterable[str], key: str = "") -> bool:
+        """Return whether an item is selected by its outputs, or by its variables or its key if they are given."""
+        if key in self.names:
+            return True
         return any(map(self._paths.find, outputs)) or (variables is not None and any(self.iter_values(variables)))

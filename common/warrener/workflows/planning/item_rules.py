@@ -171,7 +171,8 @@ class _RuleBuilder:
         With `is_loose`, the input may have text in place of the other variables, as in `{{ patient }}/tumour.bam`.
         """
         found = []
-        own = {*task.for_each.variables} if task.for_each and not task.for_each.table else set()
+        for_each = task.for_each
+        own = {*for_each.variables, *for_each.columns} if for_each and not for_each.has_open_columns else set()
         for path, names in _list_path_variables(task, "inputs").items():
             for read in () if own.issuperset(names) else self._parse(path.text):
                 for written in self._index.iter_candidates(read):
@@ -200,9 +201,9 @@ class _RuleBuilder:
         followed = self._choose_followed(task, keys, sources)
         for_each = task.for_each
         if for_each is not None:
-            list_id = "" if for_each.table else for_each.source_key
+            list_id = "" if for_each.has_open_columns else for_each.source_key
             glob = None if for_each.batch else for_each.glob
-            own = [ItemVariable(name, list_id or TABLES, glob) for name in for_each.variables]
+            own = [ItemVariable(name, list_id or TABLES, glob) for name in (*for_each.variables, *for_each.columns)]
         elif followed is not None and followed.for_each is not None:
             own = [*followed.item_rule.variables]
             list_id = followed.item_rule.list_id

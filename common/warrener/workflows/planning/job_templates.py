@@ -26,6 +26,7 @@ from warrener.formats.validation_messages import (
     ValidationProblem,
     describe_value,
     format_name,
+    format_path,
     suggest_name,
 )
 from warrener.model.resources import MIB
@@ -46,7 +47,12 @@ from warrener.workflows.templates.compiler import (
 )
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
-from warrener.workflows.templates.shell_scripts import build_option_string_error, compile_script, is_option_string
+from warrener.workflows.templates.shell_scripts import (
+    ScriptTemplate,
+    build_option_string_error,
+    compile_script,
+    is_option_string,
+)
 
 _PATH_LISTS: Final = {"produced": "inputs", "temporary": "outputs", "optional": "outputs"}
 _HOOK_FIELDS: Final = ("before", "after")
@@ -58,8 +64,10 @@ INPUT_SIZE_KEY: Final = "input size"
 """The entry of a job's context that holds the total size of its inputs in bytes, once that is known."""
 _SIZE_NAME: Final = "size_mib"
 _RESOURCE_NAMES: Final = ("cpus", "memory", "memory_mib")
-_FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
-_SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
+_FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", "templates", *_HOOK_FIELDS})
+UNQUOTED_FIELD: Final = "unquoted"
+"""The field of a parsed job that says which values of its scripts go without quotes; see `unquoted_values.py`."""
+SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
 
 
 def can_use_job_variables(location: JsonPath) -> bool:
@@ -82,8 +90,8 @@ def compile_command_template(
         TemplateError: If the template is invalid, is unsafe in a script, or names a file that the job does not have.
     """
     template = compile_template(text)
-    if location in _SCRIPT_LOCATIONS:
-        compile_script(text)
+    if location in SCRIPT_LOCATIONS:
+        _compile_job_script(job, location, text)
     if template.references.names.isdisjoint(JOB_VARIABLES):
         return template
     expressions = nodes.Output([piece for piece in template.pieces if not isinstance(piece, str)])
@@ -98,6 +106,28 @@ def compile_command_template(
             ) if variable in JOB_VARIABLES:
                 _check_name(job, variable, name, has_auto_memory=has_auto_memory)
     return template
+
+
+def _compile_job_script(job: Mapping[str, Json], location: JsonPath, text: str) -> ScriptTemplate:
+    plain = job[UNQUOTED_FIELD]["scripts"].get(location[0], ()) if UNQUOTED_FIELD in job else ()
+    return compile_script(text, plain)
+
+
+def is_number(value: Json) -> bool:
+    """Return whether a value is a number, which true and false are not."""
+    return isinstance(value, (int, float)) and not isinstance(value, bool)
+
+
+def look_up(value: Json, keys: Sequence[str | int]) -> Json:
+    """Return the part of a value to which some keys lead, or None. In a list of rows, a name gives a column."""
+    for key in keys:
+        if isinstance(value, Mapping):
+            value = value.get(str(key))
+        elif isinstance(value, list) and isinstance(key, str):
+            value = [look_up(row, [key]) for row in value]
+        else:
+            value = value[key] if isinstance(value, list) and isinstance(key, int) and key < len(value) else None
+    return value
 
 
 def compile_request_template(job: Mapping[str, Json], text: str) -> Template:
@@ -201,6 +231,9 @@ class JobRenderer:
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
             for name, value in self.job.items()
         }
+        job.pop(UNQUOTED_FIELD, None)
+        if templates := job.pop("templates", None):
+            job |= {"files": {**job.get("files", {}), **templates}, "rendered_files": [*templates]}
         if "script" in job:
             job["file_groups"] = {name: _list_groups(files) for name, files in variables.items()}
         return job
@@ -283,10 +316,11 @@ class JobRenderer:
         return _check_path(value, is_input=is_input)
 
     def _render_command_field(self, value: Json, location: JsonPath) -> Json:
-        if location in _SCRIPT_LOCATIONS:
-            return self._render_text(
-                value, location, lambda text: compile_script(text).render(self.context, self.budget)
-            )
+        if location in SCRIPT_LOCATIONS:
+            return self._render_text(value, location, partial(self._render_script, location))
+        if location == ("templates",):
+            render_file = self._render_file
+            return {name: self._render_text(text, (*location, name), render_file) for name, text in value.items()}
         if isinstance(value, Mapping):
             return {name: self._render_command_field(item, (*location, name)) for name, item in value.items()}
         if isinstance(value, (list, tuple)):  # These are arguments. A template that gives a list adds all its items.
@@ -296,6 +330,20 @@ class JobRenderer:
         is_hook = location[-1] in _HOOK_FIELDS and not is_variable
         render = self._render_variable if is_variable else self._render_hook if is_hook else self._render_value
         return self._render_text(value, location, render)
+
+    def _render_script(self, location: JsonPath, text: str) -> str:
+        for lookup in self.job[UNQUOTED_FIELD]["numbers"] if UNQUOTED_FIELD in self.job else ():
+            value = look_up(self.context, lookup)
+            for part in value if isinstance(value, list) else [value]:
+                if part is not None and not is_number(part):
+                    raise TemplateError(
+                        f"{format_path(tuple(lookup))} is {describe_value(part)}, but must be a number, because it "
+                        "stands in the script where text could run as code"
+                    )
+        return _compile_job_script(self.job, location, text).render(self.context, self.budget)
+
+    def _render_file(self, text: str) -> str:
+        return to_text(self._render_value(text), self.budget)
 
     def _render_value(self, text: str) -> Json:
         return compile_template(text).render(self.context, self.budget)

@@ -1,4 +1,4 @@
-"""The items of a `for_each` task (a map), and the lists and matrices that give their values.
+"""The items of a `for_each` task (a map), and the lists that give their values.
 
 The items are built once (see `item_builder.py`) and stored in chunks. They are never built again implicitly. A worker
 lists the matches of a glob, or reads the files that a `for_each` names, and returns them in pages.
@@ -9,9 +9,8 @@ from __future__ import annotations
 import itertools
 import json
 import math
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -21,7 +20,9 @@ from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import ValidationProblem, describe_value, format_path
 from warrener.model.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.joins import ON_NOT_FAILED, EdgeCondition
-from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
+from warrener.workflows.planning.item_names import name_listed_items
+from warrener.workflows.planning.matrix import Matrix
 from warrener.workflows.spec.base import TaskKindSpec
 from warrener.workflows.spec.control_flow import get_item_file_error
 from warrener.workflows.spec.globs import get_glob_error, list_wildcards
@@ -30,7 +31,6 @@ from warrener.workflows.templates.compiler import compile_expression, compile_te
 from warrener.workflows.templates.filters import (
     TemplateError,
     TemplateOutputBudget,
-    check_cpu_limit,
     to_text,
 )
 
@@ -38,14 +38,15 @@ CHUNK_MAX_ITEMS = 1_000
 CHUNK_MAX_CHARS = 1_000_000
 """The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
 _MAX_KEY_LENGTH = 100
-_NATURAL_KEY_PATTERN = re.compile(r"\w[\w.+@=,: -]{0,63}(?<! )")
-"""The values that can name an item. They contain nothing that is special in a URL, a glob or a quoted string."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
 """The maximum total length of the items of one map."""
 MAX_BUILT_ITEMS_CHARS = 2 * MAX_ITEMS_CHARS
 """The same with their keys, outputs and links, as they are stored."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
 """The `for_each` fields that define the list of items. They are dropped once that list has been computed."""
+
+_COMBINATIONS_PER_ITEM = 10
+"""A matrix may have this many times more combinations than items, because `exclude` may remove most of them."""
 
 ItemChunk = tuple[int, str]
 """The index of a chunk's first item, and the chunk's items as a JSON list."""
@@ -130,8 +131,14 @@ def get_item_fields(unresolved_spec: Mapping[str, Json]) -> Mapping[str, Json]:
 
 
 def bind_item(fields: Mapping[str, Json], item: Json) -> dict[str, Json]:
-    """Return the template variables for one item. With `unpack`, each entry of the item is a variable too."""
-    return {fields["as"]: item, **(item if fields.get("unpack") else {})}
+    """Return the template variables for one item. The parts of a glob and the `columns` of a matrix are among them."""
+    names = item if fields.get("unpack") else fields.get("columns", ())
+    return {fields["as"]: item, **{name: item.get(name) for name in names}}
+
+
+def is_table(fields: Mapping[str, Json]) -> bool:
+    """Return whether the items of a map are rows. With `batch`, those of a matrix are values of a list instead."""
+    return "table" in fields or ("matrix" in fields and "batch" not in fields)
 
 
 def has_reader(fields: Mapping[str, Json]) -> bool:
@@ -163,17 +170,30 @@ def resolve_values(fields: Mapping[str, Json], context: Mapping[str, Json], budg
     Raises:
         TemplateError: If an expression fails, or if there are too many items.
     """
-    if fields.get("templated"):  # Only lists written by the workflow's author have this flag. Data is never rendered.
-        fields = {**fields, **_render_lists(fields, context, budget)}
-    items = (
-        _expand_matrix(fields, context, budget)
-        if "matrix" in fields
-        else _evaluate_list(fields["over"], context, budget)
-    )
+    items: list[Json]
+    if "matrix" in fields:
+        items = [row.cells for row in resolve_matrix(fields, context, budget).to_table().rows]
+    else:
+        items = _evaluate_list(_render_lists(fields, context, budget)["over"], context, budget)
     if size := fields.get("batch"):
         items = [items[n : n + size] for n in range(0, len(items), size)]
     check_item_count(fields, len(items))
     return items
+
+
+def resolve_matrix(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> Matrix:
+    """Evaluate the lists of a matrix. Raise `TemplateError` if that fails, or if it certainly has too many rows."""
+    lists = _render_lists(fields, context, budget)
+    axes = {name: _evaluate_list(values, context, budget) for name, values in lists["matrix"].items()}
+    max_combinations = fields.get("max_items", DEFAULT_MAX_ITEMS) * _COMBINATIONS_PER_ITEM
+    matrix = Matrix(axes, lists.get("include", ()), lists.get("exclude", ()), max_combinations)
+    size = math.prod(map(len, axes.values()))
+    if not matrix.exclude and "group_by" not in fields:
+        check_item_count(fields, math.ceil((size + len(matrix.include)) / fields.get("batch", 1)))
+    matrix.check_count(size)
+    longest = sum(max((len(dump_json(value)) for value in values), default=0) for values in axes.values())
+    budget.consume(size * longest)
+    return matrix
 
 
 def check_item_count(fields: Mapping[str, Json], count: int) -> None:
@@ -186,10 +206,12 @@ def check_item_count(fields: Mapping[str, Json], count: int) -> None:
 def _render_lists(
     fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
 ) -> dict[str, Json]:
-    """Render the templates inside the item lists that are written out in `for_each`.
+    """Return the fields with the templates rendered inside the item lists that are written out in `for_each`.
 
     A string in place of a list is an expression, and is evaluated later.
     """
+    if not fields.get("templated"):  # Only lists written by the workflow's author have this flag. Data has none.
+        return dict(fields)
     problems: list[ValidationProblem] = []
 
     def render_list(value: Json, *path: str) -> Json:
@@ -200,7 +222,7 @@ def _render_lists(
         found["matrix"] = {name: render_list(values, "matrix", name) for name, values in fields["matrix"].items()}
     if problems:
         raise TemplateError(f"{format_path(problems[0].path)}: {problems[0].message}")
-    return found
+    return {**fields, **found}
 
 
 def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
@@ -210,60 +232,22 @@ def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutp
     return list(found)
 
 
-def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
-    values = {name: _evaluate_list(over, context, budget) for name, over in fields["matrix"].items()}
-    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS)
-    size = math.prod(map(len, values.values()))
-    if size > max_items * 10:  # This is the size before `exclude` is applied.
-        raise TemplateError(
-            f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
-        )
-    excluded = fields.get("exclude", ())
-    batch = fields.get("batch") or 1
-    if not excluded:
-        check_item_count(fields, math.ceil((size + len(fields.get("include", ()))) / batch))
-    longest = sum(max((len(dump_json(entry)) for entry in axis), default=0) for axis in values.values())
-    budget.consume(size * longest)
-    included: list[Json] = []
-    for combination in itertools.product(*values.values()):
-        check_cpu_limit()
-        item = dict(zip(values, combination, strict=True))
-        if not any(_matches_subset(item, entry) for entry in excluded):
-            included.append(item)
-        if len(included) > MAX_MAP_ITEMS:
-            raise TemplateError(f"a matrix can have at most {MAX_MAP_ITEMS:,} combinations that are not excluded")
-        if len(included) > max_items * batch:
-            raise TemplateError(
-                f"the combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
-            )
-    return [*included, *fields.get("include", ())]
-
-
-def _matches_subset(item: Mapping[str, Json], subset: Mapping[str, Json]) -> bool:
-    return all(name in item and item[name] == value for name, value in subset.items())
-
-
-def iter_items(fields: Mapping[str, Json], values: Sequence[Json], context: Mapping[str, Json]) -> Iterator[MapItem]:
-    """Yield an item for each value. Without a `key`, distinct short strings name their items, and indexes all others.
+def iter_items(
+    fields: Mapping[str, Json], values: Sequence[Json], context: Mapping[str, Json], *, has_old_names: bool = False
+) -> Iterator[MapItem]:
+    """Yield an item for each value. Without a `key`, texts name their items, and indexes all others.
 
     Raises:
         TemplateError: If the `key` expression fails, or gives an invalid or a duplicate key.
     """
     if "key" in fields:
         unnamed = [MapItem("", bind_item(fields, value)) for value in values]
-        keys: Iterable[Json] = iter_custom_keys(fields["key"], unnamed, context)
+        keys: Iterable[str] = iter_custom_keys(fields["key"], unnamed, context)
     else:
-        natural = [*itertools.takewhile(bool, (_get_natural_key(fields, value) for value in values))]
-        keys = natural if len({*natural}) == len(values) else map(str, range(len(values)))
+        parts = (",".join(value.values()) if fields.get("unpack") else value for value in values)
+        texts = [part if isinstance(part, str) else "" for part in parts]
+        keys = name_listed_items(texts, has_old_names=has_old_names)
     return (MapItem(key, bind_item(fields, value)) for key, value in zip(keys, values, strict=True))
-
-
-def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
-    """Return a short string itself, the file name of a path, or the values of a glob's variables."""
-    if fields.get("unpack"):
-        item = ",".join(item.values())
-    key = item.rpartition("/")[2] if isinstance(item, str) else ""
-    return key if _NATURAL_KEY_PATTERN.fullmatch(key) else None
 
 
 def iter_custom_keys(expression: str, items: Sequence[MapItem], context: Mapping[str, Json]) -> Iterator[str]:

@@ -38,10 +38,13 @@ from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
     ItemChunk,
+    bind_item,
     chunk_items,
     has_reader,
+    is_table,
     iter_items,
     list_links,
+    resolve_matrix,
     resolve_values,
 )
 from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
@@ -114,6 +117,8 @@ class RunAttributes:
     """Whether the run has its own `max_parallel`, against which all of its tasks count."""
     target: str | None = None
     """See `RunRow.target`."""
+    has_old_names: bool = False
+    """See `RunRow.has_old_names`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +219,7 @@ class ParsedTask:
 def plan_tasks(
     parsed: Sequence[ParsedTask],
     known: dict[str, dict[str, Json]],
-    priority: int | None,
+    run: RunAttributes,
     problems: list[ValidationProblem],
     *,
     command_params: Mapping[str, Json],
@@ -234,9 +239,9 @@ def plan_tasks(
     for task in parsed:
         check_cpu_limit()
         context = for_commands if task.plan.kind is TaskKind.JOB and "function" not in task.plan.spec else known
-        planned = _plan_task(_refer_to_large_params(task, large), context, problems)
-        if priority is not None and priority != planned.priority:
-            planned = replace(planned, priority=priority)
+        planned = _plan_task(_refer_to_large_params(task, large), context, problems, has_old_names=run.has_old_names)
+        if run.priority is not None and run.priority != planned.priority:
+            planned = replace(planned, priority=run.priority)
         tasks.append(planned)
         size += len(planned.spec_json) + sum(len(text) for _, text in planned.items)
         if size > MAX_PLAN_BYTES:
@@ -307,9 +312,11 @@ def _plan_task(
     task: ParsedTask,
     known: dict[str, dict[str, Json]],
     problems: list[ValidationProblem],
+    *,
+    has_old_names: bool = False,
 ) -> TaskPlan:
     if task.for_each is not None:
-        return _plan_map(task, task.for_each, known, problems)
+        return _plan_map(task, task.for_each, known, problems, has_old_names=has_old_names)
     if task.is_constant:
         return task.plan
     spec, is_unresolved = _render_or_defer(task, known, problems)
@@ -361,35 +368,47 @@ def _plan_map(
     for_each: ParsedForEach,
     known: dict[str, dict[str, Json]],
     problems: list[ValidationProblem],
+    *,
+    has_old_names: bool,
 ) -> TaskPlan:
-    """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
+    """Plan a `for_each` task. A list is resolved now, and a matrix checked, unless it needs the results of tasks."""
     plan = task.plan
     fields = dict(for_each.fields)
     when = task.when
-    # Variables from other maps may multiply the items.
-    is_listed = fields.keys() & {"over", "matrix"} and not any(link.sources for link in list_links(fields))
     if when is not None and for_each.is_when_per_item:
         fields["when"], when = when, None  # The condition is evaluated for each item.
     elif when is not None and _is_true_at_submission(task, known, problems):
         when = None
+    # Variables from other maps may multiply the items.
+    has_sources = any(link.sources for link in list_links(fields))
+    is_known = when is None and not for_each.references.is_deferred and not has_sources
+    budget = TemplateOutputBudget(MAX_ITEMS_CHARS)
     chunks: tuple[ItemChunk, ...] = ()
-    if when is None and not for_each.references.is_deferred and is_listed:
-        try:
-            values = resolve_values(fields, known, TemplateOutputBudget(MAX_ITEMS_CHARS))
-            items = [*iter_items(fields, values, known)]
-        except TemplateError as problem:
-            problems.append(ValidationProblem(("tasks", plan.name, "for_each"), str(problem)))
-            return plan
-        chunks = tuple(chunk_items(items))
-        fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS} | {
-            "size": len(items)
-        }
-        if items and "when" not in fields:
-            _validate_rendered_spec(task, {**known, "attempt": 1, **items[0].variables}, problems)
-    else:
+    first: Mapping[str, Json] | None = None
+    try:
+        if is_known and "matrix" in fields and is_table(fields):
+            matrix = resolve_matrix(fields, known, budget)
+            if fields.keys().isdisjoint(("table", "group_by")):
+                first = next((bind_item(fields, row.cells) for row in matrix.to_table().rows), None)
+        elif is_known and fields.keys() & {"over", "matrix"}:
+            items = [*iter_items(fields, resolve_values(fields, known, budget), known, has_old_names=has_old_names)]
+            chunks = tuple(chunk_items(items))
+            fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS}
+            fields["size"] = len(items)
+            first = items[0].variables if items else None
+    except TemplateError as problem:
+        problems.append(ValidationProblem(("tasks", plan.name, "for_each"), str(problem)))
+        return plan
+    if first is not None and "when" not in fields:
+        _validate_rendered_spec(task, {**known, "attempt": 1, **first}, problems)
+    if "size" not in fields:
+        if for_each.references.params and "*" not in task.references.params:
+            fields["item_params"] = sorted(task.references.params)  # A long list must not be copied to each item.
         task = replace(task, references=task.references | for_each.references)
     unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
-    text = serialize_spec(unresolved_spec, task.plan.spec_path, problems)
+    # The lists of a matrix are not dispatched, except to the worker that reads a table.
+    is_dispatched = "matrix" not in fields or "table" in fields
+    text = serialize_spec(unresolved_spec, task.plan.spec_path, problems if is_dispatched else [])
     return replace(plan, spec=unresolved_spec, is_unresolved=True, spec_json=text, items=chunks)
 
 

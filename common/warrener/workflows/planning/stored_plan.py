@@ -24,7 +24,7 @@ from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.plan import ParsedForEach, ParsedTask, TaskPlan
 from warrener.workflows.templates.compiler import NO_REFERENCES, TemplateReferences
 
-PLANNER_VERSION = 21
+PLANNER_VERSION = 22
 """Increase this whenever the stored format changes, or parsing gives a different result for a valid definition."""
 
 _REFERENCE_FIELDS = tuple(field.name for field in fields(TemplateReferences))

@@ -18,7 +18,7 @@ from warrener.workflows.templates.filters import TemplateError
 class TableRow(NamedTuple):
     """The cells of a row by column, and the file and line of each table that it comes from, as `samples.csv:3`."""
 
-    cells: dict[str, str]
+    cells: dict[str, Json]
     origin: str
 
 

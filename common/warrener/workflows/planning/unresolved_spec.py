@@ -80,6 +80,11 @@ def build_item_spec(
     if "item_data" in spec:
         spec["data"] = spec.pop("item_data")
     spec["item"] = item.variables
+    if "columns" in fields:
+        spec["row"] = fields["as"]
+    if "item_params" in fields:
+        params = spec["known"]["params"]
+        spec["known"] = {**spec["known"], "params": {name: params[name] for name in fields["item_params"]}}
     if item.files or UNKNOWN in item.variables.values():
         gather = {
             name: fields[name] for name in ("links", "alternatives", "optional_gathers", "labels") if name in fields
@@ -88,12 +93,22 @@ def build_item_spec(
     if "when" in fields:
         spec["when"] = fields["when"]
     if "touched" in fields:  # A run with `--touch` also has the items that the named ones need.
-        is_named = ItemSelector(**fields["touched"]).matches(item.variables, item.outputs)
+        is_named = ItemSelector(**fields["touched"]).matches(item.variables, item.outputs, item.key)
         spec["touch"] = {**spec["touch"], "is_named": is_named}
     # The templates stay unresolved, because the upstream item may be rerun with a different output.
     if upstream_items:
         spec |= {"task_numbers": {**unresolved_spec["task_numbers"], **upstream_items}, "attempt": True}
     return spec
+
+
+def identify_item(unresolved_spec: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the variables that identify an item in the cache. Those that only repeat a row of a matrix do not."""
+    variables: Mapping[str, Json] = unresolved_spec.get("item", {})
+    name = unresolved_spec.get("row")
+    row = variables.get(name) if name else None
+    if not isinstance(row, dict):
+        return variables
+    return {column: value for column, value in variables.items() if column == name or row.get(column) != value}
 
 
 @contextmanager

@@ -38,7 +38,7 @@ from warrener.formats.validation_messages import JsonPath, ValidationProblem, de
 from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.application import is_free_path, is_free_text
 from warrener.workflows.spec.declared_paths import list_declared_paths
-from warrener.workflows.spec.job_files import FILE_FIELDS
+from warrener.workflows.spec.job_files import FILE_FIELDS, list_written_files
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LAUNCH_FIELD, LITERAL_FIELDS, SIZED_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import NO_REFERENCES, Template, compile_template, iter_strings
@@ -163,7 +163,7 @@ def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]
             "own_variables": [*user_data.own_variables],
             "path_params": path_params,
             "path_variables": [*user_data.path_variables],
-            "deployed_names": [*workflow.launch.deployed_names, *task.spec.get("files", ())],
+            "deployed_names": [*workflow.launch.deployed_names, *list_written_files(task.spec)],
             "fixed_outputs": sorted(fixed_outputs),
             "own_outputs": sorted(own_outputs),
         }
@@ -189,7 +189,7 @@ def _list_own_variables(task: TaskSpec) -> list[str]:
     if for_each is None or task.inherits_items or for_each.files or for_each.templated_lists:
         return []
     is_written_out = not any(isinstance(source, str) for source in (for_each.over, *for_each.matrix.values()))
-    return [for_each.name] if is_written_out else []
+    return [for_each.name, *for_each.columns] if is_written_out else []
 
 
 def _iter_own_outputs(task: TaskSpec, user_data: _UserData) -> Iterator[str]:

@@ -32,6 +32,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         **dict.fromkeys(("file_layout", "file_groups"), "is set by Warrener; write the names in inputs and outputs"),
+        "rendered_files": "is set by Warrener; write templates",
         "rule": "cannot be set; a script gets the name of its task",
         "wildcards": "cannot be set; a script gets the variables in the task's outputs",
         **dict.fromkeys(
@@ -136,6 +137,7 @@ NON_TEMPLATE_FIELDS = frozenset(
         "target",
         "target_options",
         "files",
+        "templates",
         "cases",
         "kwargs",
         "temporary",

@@ -29,7 +29,7 @@ _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
         "argv", "shell", "before", "after", "env", "secrets", "environment", "files", "resources", "inputs", "produced",
         "outputs", "temporary", "file_layout", "target", "setup", "code", "notice", "upstream_outputs", "workdir",
         "input_mode", "companion_outputs", "index_hint", "optional", "script", "params", "log", "config", "rule",
-        "value_types", "caller_env", "secret_words",
+        "value_types", "caller_env", "secret_words", "templates", "rendered_files", "unquoted",
         "wildcards", "file_groups", "timeout", "old_outputs",
     },
 }  # fmt: skip

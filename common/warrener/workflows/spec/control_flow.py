@@ -34,6 +34,11 @@ TABLES = "(tables)"
 """The `source` of the variables that are columns of a table."""
 
 
+def is_variable_name(column: str) -> bool:
+    """Return whether a column is a variable. Others are available as `item.run` or `item['read length']`."""
+    return column.isidentifier() and column not in RESERVED_NAMES
+
+
 def _validate_variable_name(name: str) -> str:
     if name in RESERVED_NAMES:
         raise ValueError(f"'{name}' is reserved in expressions; choose another name")
@@ -66,17 +71,17 @@ class ForEachSpec(ShortFormModel):
     table: Annotated[tuple[str, ...], Field(max_length=10), OneOrMany()] = ()
     """A CSV, TSV or .xlsx file with a header, or several to join. Each row is an item, each column a variable."""
     group_by: Annotated[tuple[str, ...], Field(max_length=20), OneOrMany()] | None = None
-    """Columns of `table`. Rows with equal values in them are one item, which gathers their inputs. `[]` is all rows."""
+    """Columns. The rows with equal values in them are one item, which gathers their inputs. `[]` is all rows."""
     lines: str | None = None
     """A file with one item per line. Like a table, it is in the workflow's directory, or a task writes it."""
     json_lines: str | None = None
     """Like `lines`, but each line is a JSON value."""
     matrix: dict[str, Any] = Field(default={}, max_length=20)
-    """Named lists of values. Every combination of them is an item."""
+    """Named lists of values. Every combination is a row, and each name a variable. It is joined with `table`."""
     include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
-    """Additional items for the matrix."""
+    """Additional rows for the matrix."""
     exclude: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
-    """Removes the combinations that have all values of an entry."""
+    """Removes the combinations that have all values of an entry, which can also name columns of `table`."""
     name: Annotated[str, AfterValidator(_validate_variable_name)] = Field(
         default="item", alias="as", pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,63}$"
     )
@@ -114,6 +119,18 @@ class ForEachSpec(ShortFormModel):
         """The names by which templates refer to the item, and to its parts if a glob has several variables."""
         return tuple(dict.fromkeys((self.name, *list_glob_variables(self.glob or ""))))
 
+    @property
+    def has_open_columns(self) -> bool:
+        """Whether the variables are known only once the rows have been read and grouped."""
+        return bool(self.table) or self.group_by is not None
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The names of the matrix that are variables of each item, unless the columns are open."""
+        if self.has_open_columns or self.batch:
+            return ()
+        return tuple(name for name in self.matrix if is_variable_name(name) and name != self.name)
+
     @cached_property
     def source_key(self) -> str:
         """A text that is the same for two maps if they declare the same items under the same name."""
@@ -122,9 +139,13 @@ class ForEachSpec(ShortFormModel):
 
     def to_fields(self) -> dict[str, Json]:
         """Return the settings in the form in which they are stored with the task."""
-        flags = {"templated": bool(self.templated_lists), "unpack": len(self.variables) > 1}
+        derived = {
+            "templated": bool(self.templated_lists),
+            "unpack": len(self.variables) > 1,
+            "columns": [*self.columns],
+        }
         declared = self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
-        return {"as": self.name, **declared, **{name: True for name, is_set in flags.items() if is_set}}
+        return {"as": self.name, **declared, **{name: value for name, value in derived.items() if value}}
 
     @property
     def templated_lists(self) -> dict[str, Json]:
@@ -145,13 +166,19 @@ class ForEachSpec(ShortFormModel):
 
 def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
     """Yield a problem unless `for_each` has exactly one source of items."""
-    if (for_each.over is not None) + bool(for_each.matrix) + len(dict(for_each.files)) != 1:
-        yield ValidationProblem(path, "set exactly one of over:, table:, lines:, json_lines: and matrix:")
+    has_rows = bool(for_each.table or for_each.matrix)
+    lists = [source for source in (for_each.over, for_each.lines, for_each.json_lines) if source is not None]
+    if has_rows + len(lists) != 1:
+        choices = "over:, table:, lines:, json_lines: and matrix:"
+        yield ValidationProblem(path, f"set exactly one of {choices}, or else table: with matrix:")
+    if any(values is None and name.endswith(")") for name, values in for_each.matrix.items()):
+        advice = "put the expression in quotes, as in seed: 'range(1, 11)'"
+        yield ValidationProblem((*path, "matrix"), f"a comma ends a value inside braces; {advice}")
     for field, file in for_each.files:
         if TEMPLATE_OPEN not in file and (message := get_item_file_error(file)):
             yield ValidationProblem((*path, field), message)
-    if (for_each.table and for_each.batch) or (for_each.group_by is not None and not for_each.table):
-        yield ValidationProblem(path, "group the rows of a table with group_by, and other items with batch")
+    if (for_each.has_open_columns and for_each.batch) or (for_each.group_by is not None and not has_rows):
+        yield ValidationProblem(path, "group the rows of a table or a matrix with group_by, and other items with batch")
     if for_each.glob is not None:
         yield from _validate_glob(for_each, for_each.glob, path)
     if not for_each.matrix and (for_each.include or for_each.exclude):

@@ -96,3 +96,8 @@ def list_file_locations(job: Mapping[str, Json], field: str) -> list[JsonPath]:
         else:
             written |= {index: (field, name, n) for n, index in enumerate(group)}
     return [written.get(index, (field, index)) for index in range(len(job.get(field, ())))]
+
+
+def list_written_files(job: Mapping[str, Json]) -> list[str]:
+    """Return the names in the `files` and `templates` of a job, which need not be valid."""
+    return [name for field in ("files", "templates") if isinstance(job.get(field), dict) for name in job[field]]

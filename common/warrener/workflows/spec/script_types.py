@@ -19,6 +19,7 @@ def list_script_types(task: TaskSpec, types: Collection[ValueType]) -> list[Valu
     known = [ValueType(kind, ("params", *path)) for kind, path in types]
     if (for_each := task.for_each) is not None and not for_each.batch:
         lists: dict[tuple[str, ...], object] = {(for_each.name, name): text for name, text in for_each.matrix.items()}
+        lists |= {(name,): text for name, text in for_each.matrix.items()}
         for variable, text in (lists or {(for_each.name,): for_each.over}).items():
             notes = _follow(text, known, compile_expression) if isinstance(text, str) else []
             known += (ValueType(kind, (*variable, *path[1:])) for kind, path in notes if path[:1] == (None,))

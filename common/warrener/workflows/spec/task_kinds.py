@@ -84,6 +84,7 @@ LITERAL_FIELDS = {
         "program",
         "file_layout",
         "file_groups",
+        "unquoted",
         LAUNCH_FIELD,
         "rule",
         "value_types",
@@ -180,6 +181,12 @@ def _validate_script_config(value: Any) -> Json:
     return value
 
 
+def get_file_text(value: Json) -> Json:
+    """Return the text of an entry of `files`, which may be written as `{literal: TEXT}`."""
+    return value["literal"] if isinstance(value, dict) and value.keys() == {"literal"} else value
+
+
+_FileText = Annotated[str, BeforeValidator(get_file_text, json_schema_input_type=str | dict[Literal["literal"], str])]
 _Log = Annotated[Any, PlainValidator(_validate_log, json_schema_input_type=str | list[str] | dict[str, str])]
 _ScriptParams = Annotated[
     Any, PlainValidator(_validate_script_params, json_schema_input_type=dict[str, Any] | list[Any])
@@ -562,8 +569,12 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The variables from `env` that refer to secrets. A worker resolves only these; see `secrets.py`."""
     environment: SkipJsonSchema[EnvironmentTaskOutput | None] = None
     """The output of the task that has built the job's software."""
-    files: dict[RelativePath, str] = Field(default_factory=dict)
-    """Small text files that are written before the job starts. Templates in them are not rendered."""
+    files: dict[RelativePath, _FileText] = Field(default_factory=dict)
+    """Small text files that are written as they are. For a text that looks like a template, write `{literal: TEXT}`."""
+    templates: dict[RelativePath, str] = Field(default_factory=dict)
+    """Files such as input decks that are rendered for the job, each from a text or from a file next to the workflow."""
+    rendered_files: SkipJsonSchema[tuple[str, ...]] = ()
+    """In a dispatch, the `files` that come from `templates`."""
     before: BeforeHookSpec | None = None
     """A command that runs before the main command. If it fails, the main command does not run."""
     after: AfterHookSpec | None = None
@@ -631,7 +642,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
                     return {**value, "argv": [value[field]]}
         return _expand_shell(value)
 
-    @field_validator("files", mode="before")
+    @field_validator("files", "templates", mode="before")
     @classmethod
     def _validate_distinct_files(cls, value: Any) -> Any:
         seen: dict[str, object] = {}
@@ -701,7 +712,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     @model_validator(mode="after")
     def _validate_files_size(self) -> Self:
         if sum(len(text.encode("utf-8", "replace")) for text in self.files.values()) > MAX_FILES_BYTES:
-            raise ValueError(f"files: more than {MAX_FILES_BYTES // 1024} KiB in total; stage larger files")
+            fields = "files and templates" if self.rendered_files else "files"
+            raise ValueError(f"{fields}: more than {MAX_FILES_BYTES // 1024} KiB in total; stage larger files")
         return self
 
 

@@ -75,6 +75,7 @@ from warrener.workflows.spec.task_kinds import (
     KIND_SPECS,
     SIZED_FIELDS,
     JobSpec,
+    get_file_text,
     get_section_name,
     get_spec_path,
     is_job,
@@ -119,6 +120,8 @@ class TaskKindSpecParser:
         for name in OUTPUT_LIST_FIELDS:
             spec = resolve_output_list(spec, name, path, self.problems)
         spec = flatten_files(spec)
+        if "files" in spec:
+            spec["files"] = {name: get_file_text(text) for name, text in spec["files"].items()}
         return _complete_script_job(spec, path, self.problems) if "script" in spec else spec
 
     def validate_retry_growth(

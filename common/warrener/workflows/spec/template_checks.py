@@ -20,9 +20,15 @@ from warrener.formats.validation_messages import JsonPath, ValidationProblem, fo
 from warrener.model.task_kinds import TaskKind
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
-from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, JobSpec, get_section_name
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, KIND_SPECS, LITERAL_FIELDS, JobSpec, get_section_name
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import compile_expression, compile_template, find_template, iter_strings
+from warrener.workflows.templates.compiler import (
+    compile_expression,
+    compile_template,
+    find_template,
+    iter_names_in_braces,
+    iter_strings,
+)
 from warrener.workflows.templates.filters import TemplateError
 
 FieldTree = Mapping[str, "FieldTree | str"]
@@ -31,6 +37,9 @@ _RENDERED = "rendered"
 """Marks a field whose values are templates or expressions. Mapping keys are never rendered."""
 _EXEMPT = "exempt"
 """Marks a field that is documentation or is checked elsewhere."""
+
+
+_FILES_ADVICE = "to render the file, move it to templates; to keep the braces, write it as {literal: TEXT}"
 
 
 def _mark_rendered(*names: str) -> dict[str, str]:
@@ -77,14 +86,25 @@ def find_unrendered_templates(
     yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
         if TEMPLATE_OPEN in repr(task):
-            names = ["attempt", *item_variables.get(name, ())]
+            names = ["attempt", *JOB_VARIABLES, *item_variables.get(name, ())]
             yield from _search(task, _get_task_field_tree(task), ("tasks", name), names)
+
+
+def describe_names_in_files(task: Mapping[str, Any]) -> dict[str, str]:
+    """Return the error for each name in double braces in the `files` of a valid task, should it be a column."""
+    errors: dict[str, str] = {}
+    for file, text in task.get("files", {}).items():
+        for template, name, _ in iter_names_in_braces(text) if isinstance(text, str) else ():
+            problem = f"{name} is a column, but {format_name(template)} would stay text in the file {format_name(file)}"
+            errors.setdefault(name, f"{problem}; {_FILES_ADVICE}")
+    return errors
 
 
 def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
     field_tree: dict[str, Any] = dict(_TASK_FIELDS)
     if "on" not in task.get("switch", {"on": None}):
         field_tree["switch"] = {"cases": _EXEMPT}  # Without `on`, the keys of `cases` are expressions.
+    field_tree["files"] = {name: _EXEMPT for name, text in task.get("files", {}).items() if isinstance(text, dict)}
     for_each = task.get("for_each")
     if isinstance(for_each, dict) and for_each.get("literal"):
         field_tree["for_each"] = {
@@ -104,6 +124,7 @@ def _search(
     if isinstance(value, str):
         if field_tree != _RENDERED and (found := find_template(value, names)):
             advice = "pass the value in argv, env or args instead, or write it literally"
+            advice = _FILES_ADVICE if path[2:3] == ("files",) else advice
             yield ValidationProblem(
                 path, f"templates are not rendered here, so {format_name(found)} would stay text; {advice}"
             )

@@ -120,6 +120,8 @@ class ItemSelection(SpecModel):
 
     values: list[dict[str, Any]]
     paths: list[str]
+    names: list[str] = Field(default=[])
+    """The keys of further items, which were not known before the run."""
 
 
 class TouchSelection(SpecModel):

@@ -1,9 +1,9 @@
 """Compiles and renders templates, such as `{{ params.year }}` in the strings of a task spec.
 
 Templates use Jinja's grammar. Jinja parses them but does not run them: `evaluator.py` evaluates a small set of node
-types. There are no calls, classes or loops, so there is no sandbox to escape from. Sizes are limited: the length
-and depth of a template at compile time, and the total number of characters that one task spec renders to. Jinja's
-syntax errors are reworded for workflow authors.
+types. There are no classes, loops or calls other than `range`, so there is no sandbox to escape from. Sizes are
+limited: the length and depth of a template at compile time, and the total number of characters that one task spec
+renders to. Jinja's syntax errors are reworded for workflow authors.
 
 A template that makes up a whole value keeps its type, so `"{{ params.year }}"` is a number if the parameter is one. In
 a string that contains templates, every line ending is normalized to a line feed.
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
+from jinja2.visitor import NodeTransformer
 
 from warrener.core.caches import cache_by_text
 from warrener.formats.json_utils import Json
@@ -37,6 +38,7 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.evaluator import NODE_EVALUATORS, TESTS, evaluate, validate_constant
 from warrener.workflows.templates.filters import (
     FILTERS,
+    RANGE_FILTER,
     TemplateError,
     TemplateOutputBudget,
     charge_value_size,
@@ -54,10 +56,23 @@ _JINJA_ENVIRONMENT = Environment(
 )  # fmt: skip
 
 
+class _RangeCalls(NodeTransformer):
+    """Replaces each call of `range` with a filter, so that its name is not taken for a variable."""
+
+    def visit_Call(self, node: nodes.Call) -> nodes.Node:  # noqa: N802 - Jinja chooses the name
+        self.generic_visit(node)
+        match node:
+            case nodes.Call(node=nodes.Name(name="range"), args=[_, *_], kwargs=[], dyn_args=None, dyn_kwargs=None):
+                return nodes.Filter(nodes.List(node.args), RANGE_FILTER, [], [], None, None, lineno=node.lineno)
+        return node
+
+
 def parse_template(text: str) -> list[nodes.Node]:
     """Parse a string with templates. Raise a `TemplateError` that quotes the first invalid template."""
     try:
-        return _JINJA_ENVIRONMENT.parse(text).body
+        parsed = _JINJA_ENVIRONMENT.parse(text)
+        if "range" in text:
+            _RangeCalls().visit(parsed)
     except TemplateSyntaxError as error:
         raise TemplateError(
             f"{_format_excerpt(_skip_valid_templates(text))} cannot be parsed: "
@@ -69,6 +84,7 @@ def parse_template(text: str) -> list[nodes.Node]:
         ) from error
     except (RecursionError, ValueError, MemoryError) as error:
         raise TemplateError(f"the expression in {_format_excerpt(text)} is too deeply nested or too large") from error
+    return parsed.body
 
 
 def split_tokens(text: str) -> list[tuple[str, str]]:
@@ -248,11 +264,16 @@ def find_template(text: str, names: Collection[str] = ()) -> str | None:
 
     Other tools use double braces too, so a match must refer to `params`, `tasks`, `run` or one of `names`.
     """
-    for braces in _BRACES_PATTERN.finditer(text):
-        for name, lookup in _NAME_PATTERN.findall(braces[0]):
-            if name in names or (lookup and name in ("params", "tasks", "run")):
-                return braces[0]
+    for braces, name, has_lookup in iter_names_in_braces(text):
+        if name in names or (has_lookup and name in ("params", "tasks", "run")):
+            return braces
     return None
+
+
+def iter_names_in_braces(text: str) -> Iterator[tuple[str, str, bool]]:
+    """Yield each name within `{{ … }}`, after that whole text, and with whether a dot or a bracket follows it."""
+    for braces in _BRACES_PATTERN.finditer(text):
+        yield from ((braces[0], name, bool(lookup)) for name, lookup in _NAME_PATTERN.findall(braces[0]))
 
 
 def get_statement_error(text: str) -> str | None:
@@ -285,6 +306,8 @@ def _scan(node: nodes.Node, depth: int) -> TemplateReferences:
         raise TemplateError(f"an expression is nested more than {MAX_EXPRESSION_DEPTH} levels deep")
     if isinstance(node, (nodes.Name, nodes.Getattr, nodes.Getitem)):
         return _scan_path(node, depth)
+    if isinstance(node, nodes.Call) and isinstance(node.node, nodes.Getattr) and node.node.attr == "format":
+        raise TemplateError("calling a function is not supported in templates; format a number as in '%03d' % seed")
     if type(node) not in NODE_EVALUATORS and not isinstance(node, (nodes.Pair, nodes.Operand)):
         raise TemplateError(
             f"{_UNSUPPORTED_NODES.get(type(node), type(node).__name__.lower())} is not supported in templates"

@@ -21,6 +21,7 @@ from warrener.workflows.templates.filters import (
     FileList,
     TemplateError,
     TemplateOutputBudget,
+    apply_format,
     check_cpu_limit,
     reject_file_patterns,
     to_text,
@@ -84,10 +85,19 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOut
         raise _UndefinedValueError(
             lambda: f"{_format_node(node.node)} has no item {key}: its length is {len(container)}"
         )
+    if isinstance(key, str) and _is_list_of_rows(container):
+        budget.consume(len(container))
+        if lacking := [row for row in container if key not in row]:
+            raise _UndefinedValueError(lambda: _format_missing_key(node.node, lacking[0], key))
+        return [row[key] for row in container]
     reject_file_patterns(container)
     raise _UndefinedValueError(
         lambda: f"{_format_node(node.node)} is {_describe_type(container)}, so it has no '{format_name(key)}'"
     )
+
+
+def _is_list_of_rows(value: Json) -> bool:
+    return isinstance(value, list) and bool(value) and all(isinstance(row, Mapping) for row in value)
 
 
 def _format_missing_key(node: nodes.Node, container: Mapping[str, Json], key: str) -> str:
@@ -211,6 +221,14 @@ def _evaluate_add(node: Any, context: Mapping[str, Json], budget: TemplateOutput
     return _validate_number(_require_number(left) + _require_number(right))
 
 
+def _evaluate_modulo(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
+    left = evaluate(node.left, context, budget)
+    right = evaluate(node.right, context, budget)
+    if isinstance(left, str) and "%" in left:
+        return apply_format(budget, left, right if isinstance(node.right, nodes.Tuple) else [right])
+    return _validate_number(_require_number(left) % _require_number(right))
+
+
 def _build_arithmetic(
     compute: Callable[[Any, Any], Any],
 ) -> Callable[[Any, Mapping[str, Json], TemplateOutputBudget], Json]:
@@ -225,7 +243,8 @@ def _build_arithmetic(
 def _require_number(value: Json) -> int | float:
     reject_file_patterns(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise TemplateError(f"arithmetic needs numbers, not {_describe_type(value)}")
+        advice = "; convert it with | int or | float" if isinstance(value, str) else ""
+        raise TemplateError(f"arithmetic needs numbers, not {_describe_type(value)}{advice}")
     return _validate_number(value)
 
 
@@ -258,7 +277,7 @@ NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], Templ
     nodes.Mul: _build_arithmetic(operator.mul),
     nodes.Div: _build_arithmetic(operator.truediv),
     nodes.FloorDiv: _build_arithmetic(operator.floordiv),
-    nodes.Mod: _build_arithmetic(operator.mod),
+    nodes.Mod: _evaluate_modulo,
     nodes.Neg: lambda node, c, b: -_require_number(evaluate(node.node, c, b)),
     nodes.Not: lambda node, c, b: not evaluate(node.node, c, b),
     nodes.And: lambda node, c, b: evaluate(node.left, c, b) and evaluate(node.right, c, b),

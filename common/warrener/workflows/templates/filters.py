@@ -16,6 +16,7 @@ from warrener.core.cpu_limit import get_cpu_limit_error
 from warrener.formats.timezones import get_timezone
 from warrener.formats.validation_messages import describe_value, format_name
 from warrener.workflows.templates import time_filters
+from warrener.workflows.templates.number_formats import format_numbers
 
 if TYPE_CHECKING:
     from warrener.formats.json_utils import Json
@@ -26,6 +27,9 @@ MAX_VALUE_DEPTH = 64
 _VALUES_PER_POLL = 1_000
 _MAX_NUMBER_LENGTH = 40
 _MAX_ROUND_DIGITS = 15
+_MAX_RANGE_LENGTH = 1_000_000
+RANGE_FILTER = "range()"
+"""The compiler turns a call of `range` into a filter with this name, which no template can spell."""
 
 _DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
 _MAX_DATE_FORMAT_LENGTH = 500
@@ -334,6 +338,36 @@ def _filter_round(value: Json, digits: Json = 0) -> Json:
     return round(value, digits) if digits else round(value)
 
 
+def apply_format(budget: TemplateOutputBudget, pattern: str, values: Sequence[Json]) -> str:
+    """Return the value of `pattern % values`."""
+    try:
+        return budget.consume_text(format_numbers(pattern, values, lambda value: to_text(value, budget)))
+    except ValueError as error:
+        raise TemplateError(str(error)) from error
+
+
+def _filter_format(budget: TemplateOutputBudget, value: Json, *arguments: Json) -> str:
+    """Accept Jinja's order, `'%03d' | format(seed)`, and also `seed | format('%03d')` or `seed | format('03d')`."""
+    match arguments:
+        case _ if isinstance(value, str) and "%" in value:
+            return apply_format(budget, value, arguments)
+        case [str(pattern)]:
+            return apply_format(budget, pattern if "%" in pattern else f"%{pattern}", [value])
+    raise TemplateError("the filter 'format' needs a format, as in '%03d' | format(seed)")
+
+
+def _filter_range(budget: TemplateOutputBudget, bounds: Sequence[Json]) -> list[int]:
+    for bound in bounds:
+        if isinstance(bound, bool) or not isinstance(bound, int):
+            advice = "add | int" if isinstance(bound, str) else "list the values, or divide them, as in {{ step / 10 }}"
+            raise TemplateError(f"range needs whole numbers, not {describe_value(bound)}; {advice}")
+    numbers = range(*bounds)
+    if numbers[_MAX_RANGE_LENGTH:]:
+        raise TemplateError(f"a range can have at most {_MAX_RANGE_LENGTH:,} numbers")
+    budget.consume(len(numbers) * len(str(numbers.stop)))
+    return [*numbers]
+
+
 def _get_basename(path: str) -> str:
     return path.rstrip("/").rpartition("/")[2]
 
@@ -389,6 +423,8 @@ FILTERS: dict[str, TemplateFilter] = {
     "int": TemplateFilter("int", range(1), lambda _, v: _convert_number(int, "a whole number", v)),
     "float": TemplateFilter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
     "round": TemplateFilter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
+    "format": TemplateFilter("'%03d' | format(number)", range(1, 21), _filter_format),
+    RANGE_FILTER: TemplateFilter("range(stop) or range(start, stop, step)", range(1), _filter_range),
     "abs": TemplateFilter("abs", range(1), lambda _, v: _filter_abs(v)),
     "min": TemplateFilter("min, as in [a, b] | min", range(1), lambda _, v: _select_number(min, v)),
     "max": TemplateFilter("max, as in [a, b] | max", range(1), lambda _, v: _select_number(max, v)),

@@ -4,6 +4,10 @@ A value in single quotes is inert only where the shell is outside all other quot
 scanner therefore follows the lexical structure of the script, and rejects a template anywhere else. It also rejects a
 template in an argument that the shell, or a well-known interpreter, evaluates a second time.
 
+Two exceptions widen that. A *plain* value, such as a number, has no character that is special anywhere, so it stands
+without quotes wherever others are rejected. And any value may stand in double quotes in an assignment or after `echo`,
+where the renderer closes them around it.
+
 A value that names a script file, as in `bash {{ x }}`, is not code. The scanner marks that place, so that the renderer
 can keep the value from being read as an option such as `-c`.
 
@@ -17,10 +21,11 @@ for an environment variable.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from bisect import bisect
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import dropwhile, pairwise
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, Literal, NamedTuple, NoReturn
 
 PLACEHOLDER: Final = "\0"
 """Stands for a template in the text that is scanned. A definition cannot contain this character."""
@@ -30,14 +35,16 @@ _READ_ENV = f'{_USE_ENV}, and write "$NAME" in the script'
 _LITERAL_BRACES = "for two literal braces, write {{ '{{' }}"
 _MOVE_OUTSIDE = f"values are quoted automatically, so put it outside them ({_LITERAL_BRACES})"
 _IN_BACKTICKS = "is inside backticks; write $(…) instead of `…`"
-_IN_HERE_DOCUMENT = f"is in a here-document; {_READ_ENV}; {_LITERAL_BRACES}"
+_IN_HERE_DOCUMENT = (
+    f"is in a here-document; to write a file, use templates: {{NAME: TEXT}}, or else {_READ_ENV}; {_LITERAL_BRACES}"
+)
 _IN_COMMENT = "is in a comment, which a newline in the value would end; remove it"
 _IN_PARAMETER_EXPANSION = f"is inside ${{…}}; {_READ_ENV}"
 _IN_ARITHMETIC = (
     "is in an arithmetic expression or array subscript, where the shell runs commands that the value contains; "
-    "compute in the template, as in {{ params.n + 1 }}, and compare with single brackets, as in [ {{ … }} -gt 1 ]"
+    "if the value is a number, add | int or | float"
 )
-_IN_RANGE = "is in a brace range, which the shell would not expand; write $(seq 1 {{ … }})"
+_IN_RANGE = "is in a brace range, which the shell would not expand; add | int"
 _AFTER_BACKSLASH = "follows a backslash, which would undo its quoting; remove the backslash"
 _AFTER_DOLLAR = "follows a $, which would change its quoting; remove the $, or write \\$ for a dollar sign"
 _AS_COMMAND = (
@@ -117,6 +124,8 @@ class Correction(NamedTuple):
     start: int
     end: int
     text: str
+    first: int
+    """The number of the first of them."""
 
 
 class TemplatePlace(NamedTuple):
@@ -126,13 +135,22 @@ class TemplatePlace(NamedTuple):
     """Whether it is a whole argument, and so can become any number of words."""
     starts_script_file: bool
     """Whether it is the start of the name of the file that a shell or another interpreter runs."""
+    quotes: Literal["outside", "inside", "none"]
+    """Whether it is outside all quotes, inside double quotes, or at a place that only an unquoted value can take."""
+    is_command: bool
+    """Whether it is the whole name of a command."""
 
 
-def scan_script(script: str) -> list[TemplatePlace]:
+UNQUOTED_PLACE: Final = TemplatePlace(is_argument=False, starts_script_file=False, quotes="none", is_command=False)
+
+
+def scan_script(script: str, plain: Collection[int] = ()) -> list[TemplatePlace]:
     """Check the places of the templates in a script.
 
     Args:
         script: The script, with `PLACEHOLDER` instead of each template.
+        plain: The numbers of the templates whose values are plain. If one of them must go without quotes, the result
+            for the others holds only once the script has been scanned again with that value in its place.
 
     Returns:
         The place of each template.
@@ -143,15 +161,26 @@ def scan_script(script: str) -> list[TemplatePlace]:
     if PLACEHOLDER not in script:
         return []
     try:
-        return _ScriptScanner(script).scan()
+        return _ScriptScanner(script, plain).scan()
     except UnsafeTemplateError as error:
+        if len(plain) == script.count(PLACEHOLDER):  # The scanner has given up, but there is nothing to quote.
+            return [UNQUOTED_PLACE] * len(plain)
         if (fix := error.correction) is not None:
             try:
-                _ScriptScanner(script[: fix.start] + fix.text + script[fix.end :]).scan()
+                _ScriptScanner(script[: fix.start] + fix.text + script[fix.end :], plain).scan()
             except UnsafeTemplateError as other:
                 if other.index == error.index:  # The correction would only lead to this error.
                     raise other from None
         raise
+
+
+class _QuotedTemplate(NamedTuple):
+    """A template in double quotes, of which it is not yet known whether its command may have it."""
+
+    position: int
+    quote: int
+    """The position of the opening quote."""
+    depth: int
 
 
 class _Word(NamedTuple):
@@ -187,6 +216,7 @@ class _ScriptScanner:
     """Reads a script from start to end. Each `_read_…` method consumes one construct at `position`."""
 
     script: str
+    plain: Collection[int]
     position: int = 0
     depth: int = 0
     """The number of expansions and arrays that enclose the position."""
@@ -195,6 +225,13 @@ class _ScriptScanner:
     """The positions of the templates that are whole arguments."""
     script_files: set[int] = field(default_factory=set)
     """The positions of the templates that start the name of a script file."""
+    indexes: dict[int, int] = field(default_factory=dict)
+    """The number of the template at each position."""
+    commands: set[int] = field(default_factory=set)
+    unquoted: set[int] = field(default_factory=set)
+    in_double_quotes: set[int] = field(default_factory=set)
+    """The positions of the templates with these kinds of places."""
+    undecided: list[_QuotedTemplate] = field(default_factory=list)
     assigned: list[_Word] = field(default_factory=list)
     """The words that give a variable its value."""
     has_evaluated_variables: bool = False
@@ -202,30 +239,63 @@ class _ScriptScanner:
 
     def scan(self) -> list[TemplatePlace]:
         """Check the whole script, and return the place of each template."""
+        self.indexes = {found.start(): n for n, found in enumerate(re.finditer(PLACEHOLDER, self.script))}
         if found := _SPLIT_TOKEN_PATTERN.search(self.script):
             self.position = found.start()
             self._give_up("a line continuation inside an operator")
         self._read_commands()
         if self.has_evaluated_variables:
             self._reject_words(self.assigned, _IN_EVALUATED_VARIABLE)
-        positions = (found.start() for found in re.finditer(PLACEHOLDER, self.script))
-        return [TemplatePlace(at in self.arguments, at in self.script_files) for at in positions]
+        return [*map(self._describe_place, self.indexes)]
+
+    def _describe_place(self, at: int) -> TemplatePlace:
+        if at in self.unquoted:
+            return UNQUOTED_PLACE._replace(is_command=at in self.commands)
+        quotes: Literal["outside", "inside"] = "inside" if at in self.in_double_quotes else "outside"
+        return TemplatePlace(at in self.arguments, at in self.script_files, quotes, is_command=False)
+
+    def _find_unsafe(self, start: int, end: int) -> int | None:
+        """Return the number of the first template between two positions that is not plain, and unquote the others."""
+        while (found := self.script.find(PLACEHOLDER, start, end)) >= 0:
+            if self.indexes[found] not in self.plain:
+                return self.indexes[found]
+            self.unquoted.add(found)
+            start = found + 1
+        return None
 
     def _reject(self, start: int, end: int, reason: str) -> None:
-        """Raise `UnsafeTemplateError` if there is a template between two positions."""
-        if (found := self.script.find(PLACEHOLDER, start, end)) >= 0:
-            raise UnsafeTemplateError(self.script.count(PLACEHOLDER, 0, found), reason)
+        """Raise `UnsafeTemplateError` if there is a template between two positions that is not plain."""
+        if (index := self._find_unsafe(start, end)) is not None:
+            raise UnsafeTemplateError(index, reason)
 
     def _reject_quoted(self, start: int, end: int, opening: str, *, can_correct: bool = True) -> None:
-        """Raise `UnsafeTemplateError` if there is a template in the quoted string between two positions."""
-        if (found := self.script.find(PLACEHOLDER, start, end)) < 0:
+        """Like `_reject`, for the quoted string between two positions."""
+        if (index := self._find_unsafe(start, end)) is None:
             return
         parts = self.script[start + len(opening) : end - 1].split(PLACEHOLDER)
         text = PLACEHOLDER.join(part and f"{opening}{part}{opening[-1]}" for part in parts)
         kind = "double" if opening == '"' else "single"
         reason = f"is inside {kind} quotes; {_MOVE_OUTSIDE}"
-        correction = Correction(start, end, text) if can_correct else None
-        raise UnsafeTemplateError(self.script.count(PLACEHOLDER, 0, found), reason, correction)
+        first = self.indexes[self.script.index(PLACEHOLDER, start)]
+        raise UnsafeTemplateError(index, reason, Correction(start, end, text, first) if can_correct else None)
+
+    def _decide_double_quotes(self, allowed: Sequence[_Word]) -> None:
+        """Accept the templates in double quotes within some words of a command, and reject those in its other parts."""
+        templates = []
+        while self.undecided and self.undecided[-1].depth >= self.depth:
+            templates.append(self.undecided.pop())
+        starts = [word.start for word in allowed]
+        for position, quote, depth in reversed(templates):
+            n = bisect(starts, position) - 1
+            if depth == self.depth and n >= 0 and position < allowed[n].end:
+                self.in_double_quotes.add(position)
+            elif self._find_unsafe(position, position + 1) is not None:
+                self._reject_double_quoted(quote, position)
+
+    def _reject_double_quoted(self, quote: int, position: int) -> None:
+        if plain := _PLAIN_DOUBLE_QUOTES_PATTERN.match(self.script, quote):
+            self._reject_quoted(quote, plain.end(), '"', can_correct=self.script[quote - 1 : quote] != "$")
+        self._reject_quoted(position, position + 1, '"', can_correct=False)
 
     def _reject_words(self, words: Sequence[_Word], reason: str) -> None:
         for word in words:
@@ -233,7 +303,8 @@ class _ScriptScanner:
 
     def _give_up(self, construct: str) -> NoReturn:
         line = self.script.count("\n", 0, self.position) + 1
-        index = min(self.script.count(PLACEHOLDER, 0, self.position), self.script.count(PLACEHOLDER) - 1)
+        others = {at: n for at, n in self.indexes.items() if n not in self.plain} or self.indexes
+        index = next((n for at, n in others.items() if at >= self.position), max(others.values()))
         raise UnsafeTemplateError(index, f"cannot be quoted safely, because line {line} has {construct}; {_READ_ENV}")
 
     def _is_at(self, *texts: str) -> bool:
@@ -263,6 +334,7 @@ class _ScriptScanner:
         while True:
             words = self._read_simple_command()
             self._check_command(words, pipeline_start)
+            self._decide_double_quotes(_list_text_words(words))
             if self.position >= len(self.script):
                 if self.depth:
                     self._give_up("a parenthesis that is not closed")
@@ -416,11 +488,12 @@ class _ScriptScanner:
         while not self._is_at('"'):
             if self.position >= len(self.script):
                 self._give_up("a quote that is not closed")
-            end = self.position + 1 + self._is_at("$", "\\")
-            if PLACEHOLDER in self.script[self.position : end]:
-                if plain := _PLAIN_DOUBLE_QUOTES_PATTERN.match(self.script, start):
-                    self._reject_quoted(start, plain.end(), '"', can_correct=self.script[start - 1 : start] != "$")
-                self._reject_quoted(self.position, end, '"', can_correct=False)
+            if self._is_at(PLACEHOLDER) and self.script[start - 1 : start] != "$":
+                self.undecided.append(_QuotedTemplate(self.position, start, self.depth))
+            elif self._is_at(PLACEHOLDER, f"${PLACEHOLDER}", f"\\{PLACEHOLDER}"):
+                position = self.script.index(PLACEHOLDER, self.position)
+                if self._find_unsafe(position, position + 1) is not None:
+                    self._reject_double_quoted(start, position)
             text += self._read_expansion_or_character()
         self.position += 1
         return text
@@ -535,6 +608,8 @@ class _ScriptScanner:
             return
         command = words[0]
         arguments = words[1:]
+        if command.text == PLACEHOLDER:
+            self.commands.add(self.script.index(PLACEHOLDER, command.start))
         if "/" not in command.text:
             self._reject_words([command], _AS_COMMAND)
         if self._check_builtin(command.text, arguments):
@@ -618,6 +693,15 @@ class _ScriptScanner:
         if has_template := bool(operands) and operands[0].text.startswith(PLACEHOLDER):
             self.script_files.add(self.script.index(PLACEHOLDER, operands[0].start))
         return has_template
+
+
+def _list_text_words(all_words: Sequence[_Word]) -> list[_Word]:
+    """Return the words of a command that can only be text: its assignments, and the arguments of `echo`."""
+    words = _skip_prefixes(all_words)
+    command = words[0].source if words else ""
+    candidates = all_words if command == "export" else all_words[: len(all_words) - len(words)]
+    assignments = [word for word in candidates if _ASSIGNMENT_PATTERN.match(word.source)]
+    return [*assignments, *words[1:]] if command == "echo" else assignments
 
 
 def _skip_runner_flags(arguments: Sequence[_Word]) -> Sequence[_Word]:

@@ -2,14 +2,16 @@
 
 A value is always put in single quotes, even if it looks harmless: an unquoted `2` before `>` would be a file
 descriptor, and an unquoted `done` a keyword. `shell_scanner.py` ensures that the quotes take effect where they stand.
+Only where they would not, a plain value goes without them; `planning/unquoted_values.py` decides which are plain.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 from pathlib import PurePosixPath
 
 from jinja2 import nodes
@@ -29,7 +31,13 @@ from warrener.workflows.templates.filters import (
     check_cpu_limit,
     to_text,
 )
-from warrener.workflows.templates.shell_scanner import PLACEHOLDER, TemplatePlace, UnsafeTemplateError, scan_script
+from warrener.workflows.templates.shell_scanner import (
+    PLACEHOLDER,
+    UNQUOTED_PLACE,
+    TemplatePlace,
+    UnsafeTemplateError,
+    scan_script,
+)
 
 _SUPPORTED_SHELLS = frozenset({"sh", "bash", "dash", "ash"})
 _PROCESS_FILE_PATTERN = re.compile(r"/dev/(?:std(?:in|out|err)$|fd/)|/proc/(?:self|thread-self|[0-9]+)/")
@@ -40,6 +48,7 @@ _TEMPLATE_PATTERN = re.compile(
     r"""\{\{(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|[^{}'"]|\{(?!\{)|\}(?!\}))*\}\}""", re.DOTALL
 )
 _MAX_SHOWN_CHARS = 200
+_PLAIN_VALUE_PATTERN = re.compile(r"[A-Za-z0-9_./+-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,43 +61,87 @@ class ScriptTemplate:
     expressions: tuple[nodes.Expr, ...]
     places: tuple[TemplatePlace, ...]
 
+    @property
+    def unquoted(self) -> list[int]:
+        """The numbers of the templates whose values go without quotes."""
+        return [index for index, place in enumerate(self.places) if place.quotes == "none"]
+
     def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
-        """Return the script with quoted values. Raise `TemplateError` if a value cannot be computed or inserted."""
-        parts = [budget.consume_text(self.texts[0])]
-        places = zip(self.expressions, self.places, self.texts[1:], strict=True)
-        for index, (expression, (is_argument, starts_script_file), text) in enumerate(places):
+        """Return the script with its values. Raise `TemplateError` if a value cannot be computed or inserted."""
+        values = []
+        for expression in self.expressions:
             check_cpu_limit()
-            value = evaluate(expression, context, budget)
-            if is_argument and is_option_string(expression, value):
-                raise build_option_string_error(_describe_template(self.source, index, expression.lineno), value)
-            values = value if isinstance(value, (list, tuple)) else [value]
-            if len(values) != 1 and not is_argument:
-                raise TemplateError(
-                    f"{_describe_template(self.source, index, expression.lineno)} gives {len(values)} values "
-                    "where the shell needs exactly one; "
-                    "make it a separate argument, select one value, or combine them with | join(',')"
-                )
-            words = [budget.consume_text(_quote_value(item, budget, is_argument=is_argument)) for item in values]
-            if starts_script_file:
-                if not words or words[0] == "''":  # Whatever follows would take its place, and could be an option.
-                    name = _describe_template(self.source, index, expression.lineno)
-                    raise TemplateError(f"{name} is empty, but must name the script to run; give it a path")
-                path = words[0].strip("'")
-                if any(map(_PROCESS_FILE_PATTERN.search, (str(PurePosixPath(path)), posixpath.normpath(path)))):
-                    name = _describe_template(self.source, index, expression.lineno)
-                    raise TemplateError(f"{name} would run the command's own input as code; name an ordinary file")
-                if words[0].startswith(("'-", "'+", "*")):
-                    parts.append("./")
-            parts += [" ".join(words), budget.consume_text(text)]
-        return "".join(parts)
+            values.append(evaluate(expression, context, budget))
+        words = {index: self._format_plain(index, values[index], budget) for index in self.unquoted}
+        for index, place in self._find_quoted_places(words).items():
+            words[index] = self._format_quoted(index, place, values[index], budget)
+        budget.consume(sum(map(len, self.texts)))
+        return self._join(words)
+
+    def _join(self, words: Mapping[int, str]) -> str:
+        return self.texts[0] + "".join(words.get(n, PLACEHOLDER) + text for n, text in enumerate(self.texts[1:]))
+
+    def _describe(self, index: int) -> str:
+        return _describe_template(self.source, index, self.expressions[index].lineno)
+
+    def _find_quoted_places(self, unquoted: Mapping[int, str]) -> dict[int, TemplatePlace]:
+        """Return the places of the other templates. An unquoted value can change them, as the command `eval` would."""
+        if not unquoted:
+            return dict(enumerate(self.places))
+        indexes = [index for index in range(len(self.places)) if index not in unquoted]
+        try:
+            return dict(zip(indexes, scan_script(self._join(unquoted)), strict=True))
+        except UnsafeTemplateError as error:
+            raise TemplateError(f"{self._describe(indexes[error.index])} {error}") from error
+
+    def _format_plain(self, index: int, value: Json, budget: TemplateOutputBudget) -> str:
+        words = [to_text(item, budget) for item in (value if isinstance(value, (list, tuple)) else [value])]
+        for word in filterfalse(_PLAIN_VALUE_PATTERN.fullmatch, words):
+            raise TemplateError(
+                f"{self._describe(index)} is {describe_value(word)}, but only a number or a simple path can stand there"
+            )
+        is_program = self.places[index].is_command and _names_declared_file(self.expressions[index])
+        if is_program and words and "/" not in words[0]:  # The shell would look for it in PATH.
+            words[0] = f"./{words[0]}"
+        return budget.consume_text(" ".join(words))
+
+    def _format_quoted(self, index: int, place: TemplatePlace, value: Json, budget: TemplateOutputBudget) -> str:
+        if place.is_argument and is_option_string(self.expressions[index], value):
+            raise build_option_string_error(self._describe(index), value)
+        values = value if isinstance(value, (list, tuple)) else [value]
+        if place.quotes == "inside":
+            return '"' + _quote(" ".join(budget.consume_text(to_text(item, budget)) for item in values)) + '"'
+        if len(values) != 1 and not place.is_argument:
+            raise TemplateError(
+                f"{self._describe(index)} gives {len(values)} values where the shell needs exactly one; "
+                "make it a separate argument, select one value, or combine them with | join(',')"
+            )
+        words = [budget.consume_text(_quote_value(item, budget, is_argument=place.is_argument)) for item in values]
+        if place.starts_script_file:
+            self._check_script_file(index, words)
+            if words[0].startswith(("'-", "'+", "*")):
+                words[0] = f"./{words[0]}"
+        return " ".join(words)
+
+    def _check_script_file(self, index: int, words: Sequence[str]) -> None:
+        if not words or words[0] == "''":  # Whatever follows would take its place, and could be an option.
+            raise TemplateError(f"{self._describe(index)} is empty, but must name the script to run; give it a path")
+        path = words[0].strip("'")
+        if any(map(_PROCESS_FILE_PATTERN.search, (str(PurePosixPath(path)), posixpath.normpath(path)))):
+            message = "would run the command's own input as code; name an ordinary file"
+            raise TemplateError(f"{self._describe(index)} {message}")
+
+
+def _names_declared_file(expression: nodes.Expr) -> bool:
+    while isinstance(expression, (nodes.Getattr, nodes.Getitem, nodes.Filter)) and expression.node is not None:
+        expression = expression.node
+    return isinstance(expression, nodes.Name) and expression.name in ("inputs", "outputs")
 
 
 def is_option_string(expression: nodes.Expr, value: Json) -> bool:
     """Return whether the value of a whole argument looks like several. Lists and declared files are never in doubt."""
-    while isinstance(expression, (nodes.Getattr, nodes.Getitem, nodes.Filter)) and expression.node is not None:
-        expression = expression.node
-    is_file = isinstance(expression, nodes.Name) and expression.name in ("inputs", "outputs")
-    return not is_file and isinstance(value, str) and OPTION_STRING_PATTERN.match(value) is not None
+    is_options = isinstance(value, str) and OPTION_STRING_PATTERN.match(value) is not None
+    return is_options and not _names_declared_file(expression)
 
 
 def build_option_string_error(template: str, value: Json) -> TemplateError:
@@ -119,18 +172,23 @@ def _describe_correction(script: str, error: UnsafeTemplateError) -> str:
     if error.correction is None:
         return ""
     first, *others = error.correction.text.split(PLACEHOLDER)
-    templates = _list_written_templates(script)[error.index :]
+    templates = _list_written_templates(script)[error.correction.first :]
     text = first + "".join(template + other for template, other in zip(templates, others, strict=False))
     is_shown = len(text) <= _MAX_SHOWN_CHARS and text.isprintable() and "{{" not in error.correction.text
     return f": {text}" if is_shown else ""
 
 
-def compile_script(text: str) -> ScriptTemplate:
-    """Compile a shell script with templates. Raise `TemplateError` if a template is invalid or at an unsafe place."""
-    return _compile_cached(text)
+def compile_script(text: str, plain: Collection[int] = ()) -> ScriptTemplate:
+    """Compile a shell script with templates. `plain` has the numbers of those whose values may go without quotes.
+
+    Raises:
+        TemplateError: If a template is invalid or at an unsafe place.
+    """
+    return _compile_cached(f"{' '.join(map(str, plain))}\n{text}")
 
 
-def _compile(text: str) -> ScriptTemplate:
+def split_script(text: str) -> tuple[list[str], list[nodes.Expr]]:
+    """Return the text around the templates of a script that give values, and their expressions."""
     texts = [""]
     expressions = list[nodes.Expr]()
     for piece in _unescape(compile_template(text).pieces):
@@ -139,15 +197,24 @@ def _compile(text: str) -> ScriptTemplate:
         else:
             expressions.append(piece)
             texts.append("")
+    return texts, expressions
+
+
+def _compile(key: str) -> ScriptTemplate:
+    numbers, _, text = key.partition("\n")
+    plain = {*map(int, numbers.split())}
+    texts, expressions = split_script(text)
     if any(PLACEHOLDER in part for part in texts):
         raise TemplateError("a script cannot contain the character NUL")
-    if expressions and (interpreter := _get_interpreter(texts[0])) not in _SUPPORTED_SHELLS:
-        raise TemplateError(
-            f"templates can be quoted only for sh and bash, and this script is for '{format_name(interpreter)}'; "
-            'pass the value as env: {NAME: "{{ … }}"}, and read that variable in the script'
-        )
+    if (interpreter := _get_interpreter(texts[0])) not in _SUPPORTED_SHELLS:
+        if len(plain) < len(expressions):
+            raise TemplateError(
+                f"templates can be quoted only for sh and bash, and this script is for '{format_name(interpreter)}'; "
+                'pass the value as env: {NAME: "{{ … }}"}, and read that variable in the script'
+            )
+        return ScriptTemplate(text, tuple(texts), tuple(expressions), (UNQUOTED_PLACE,) * len(expressions))
     try:
-        places = scan_script(PLACEHOLDER.join(texts))
+        places = scan_script(PLACEHOLDER.join(texts), plain)
     except UnsafeTemplateError as error:
         name = _describe_template(text, error.index, expressions[error.index].lineno)
         raise TemplateError(f"{name} {error}{_describe_correction(text, error)}") from error

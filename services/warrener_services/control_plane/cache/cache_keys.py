@@ -24,7 +24,7 @@ from warrener.sdk.encoding import CODE_ARGUMENT, VALUE, VARIABLES_ARGUMENT, drop
 from warrener.sdk.values.secret_arguments import SECRET_WORDS, has_secrets, read_words, reveal
 from warrener.sdk.workflow_function.task_fields import restore_words
 from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
-from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, identify_item, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
@@ -158,7 +158,7 @@ def compute_task_id(unresolved_spec: Mapping[str, Any], run: RunRow) -> str:
 
     The arguments are those of `compute_work_key`.
     """
-    task = [_NO_CALLERS, unresolved_spec["task"], unresolved_spec.get("item", {})]
+    task = [_NO_CALLERS, unresolved_spec["task"], identify_item(unresolved_spec)]
     return _compute_digest([run.project, run.owner, run.workflow, task])[:32]
 
 
@@ -199,7 +199,7 @@ def compute_work_key(
         values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(run, cache)}
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
     else:
-        key = _render_key(cache["key"], context, unresolved_spec.get("item", {}))
+        key = _render_key(cache["key"], context, unresolved_spec)
         values = {"key": key, "declared outputs": [*map(body.get, ("outputs", "temporary", "optional"))]}
         if "environment" in body:  # No template can put the installed packages into the key.
             values["environment"] = _get_relevant_value("environment", body["environment"])
@@ -322,6 +322,9 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         body = {**body, field: arguments}
         if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
             del body[field]
+    if rendered := body.get("rendered_files"):  # As parts of their own, they are named when they change.
+        parts |= {f"rendered {name}": body["files"][name] for name in rendered}
+        body = {**body, "files": {name: text for name, text in body["files"].items() if name not in rendered}}
     has_project_environment = is_project_environment(body.get("environment") or {})
     for name, value in body.items():
         if has_project_environment and name in ("environment", "python"):
@@ -365,7 +368,7 @@ def _get_logical_time(run: RunRow, cache: Mapping[str, Json]) -> Json:
     return [time, run.key] if cache.get("is_default") and run.trigger_chain else time
 
 
-def _render_key(text: str, context: Mapping[str, Json], item: Mapping[str, Json]) -> Json:
+def _render_key(text: str, context: Mapping[str, Json], unresolved_spec: Mapping[str, Any]) -> Json:
     budget = TemplateOutputBudget()
     try:
         template = compile_template(text)
@@ -379,7 +382,8 @@ def _render_key(text: str, context: Mapping[str, Json], item: Mapping[str, Json]
     if not key:
         raise TaskFailedError(FailureCause.TEMPLATE, "cache.key: the key is empty, so unrelated tasks would share it")
     # In any scope, the items of a map share a result only if the key refers to the item and so says which are equal.
-    return [key, {} if template.references.names & item.keys() else item]
+    names_item = not template.references.names.isdisjoint(unresolved_spec.get("item", ()))
+    return [key, {} if names_item else identify_item(unresolved_spec)]
 
 
 def _compute_digest(value: Json) -> str:

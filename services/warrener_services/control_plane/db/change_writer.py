@@ -258,7 +258,7 @@ _RUN_EDITS = (
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
             ("force", "check_inputs", "trigger_chain", "target", "submitted_by"),
-            ("continues", "first_run", "first_accepted_at", "latest_run"),
+            ("continues", "first_run", "first_accepted_at", "latest_run", "has_old_names"),
             ("rerun_mode", "selected_tasks", "skip_output"),
             ("env_id", "waits_for_env"),
             ("repeats_work", "used_variables", "lacks_script_files", "has_narrow_inputs", "requests_gpus"),

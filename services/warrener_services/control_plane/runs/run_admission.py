@@ -191,6 +191,7 @@ def get_run_context(run: RunRow) -> RunAttributes:
         run.project,
         run.max_parallel is not None,
         run.target,
+        bool(run.has_old_names),
     )
 
 

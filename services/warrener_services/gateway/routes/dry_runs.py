@@ -80,6 +80,7 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
         one = WorkflowDefinition.parse(
             {**header, "tasks": {"call": fields}},
             locate=lambda path, name=call.name: format_path((name, *path[2:])),  # type: ignore[misc]
+            is_generated=True,
         )
         task, *builders = one.plan({}, run=plan.run).tasks
         spec = {**task.spec, "task": call.name} if task.is_unresolved else task.spec

@@ -217,6 +217,7 @@ def _link(gateway: GatewayContext, row: RunRow, old: RunRow) -> None:
     row.continues = old.id
     row.first_run = old.chain_id
     row.first_accepted_at = old.first_accepted_at or old.accepted_at
+    row.has_old_names = old.has_old_names
     row.used_variables = old.used_variables
     row.trigger_chain = old.trigger_chain
     row.when_full = None  # Old work waits for its turn, and neither replaces newer work nor is replaced by it.

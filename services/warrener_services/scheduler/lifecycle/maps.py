@@ -146,7 +146,10 @@ def _build_and_open(
         context = build_context(unresolved_spec, results)
         linked = load_linked_items(tick, row.run, fields)
         active_map.notes.clear()
-        steps = build_items(unresolved_spec, context, linked, listed=listed, notes=active_map.notes)
+        has_old_names = bool(tick.runs.read(row.run).has_old_names)
+        steps = build_items(
+            unresolved_spec, context, linked, listed=listed, notes=active_map.notes, has_old_names=has_old_names
+        )
         active_map.builder = _to_chunks(steps)
     try:
         for step in itertools.count(1):

@@ -392,7 +392,7 @@ class CallAppender:
 @lru_cache(maxsize=32)
 def _parse_call(document: str) -> WorkflowDefinition:
     # With a `locate` function of its own, it does not displace whole workflows from their cache.
-    return WorkflowDefinition.parse(json.loads(document), locate=partial(format_path))
+    return WorkflowDefinition.parse(json.loads(document), locate=partial(format_path), is_generated=True)
 
 
 def _split_arguments(fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], Json]:

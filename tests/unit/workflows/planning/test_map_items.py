@@ -33,10 +33,9 @@ def test_matrix_too_expensive_to_expand_is_rejected(fields: dict[str, Any]) -> N
         items(**fields)
 
 
-def test_matrix_with_too_many_combinations_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.workflows.planning.map_items.MAX_MAP_ITEMS", 100)
-    with pytest.raises(TemplateError, match="at most 100 combinations"):
-        items(matrix=dict.fromkeys("abc", DIGITS))
+def test_matrix_with_too_many_combinations_is_rejected() -> None:
+    with pytest.raises(TemplateError, match="1,000 combinations exceed max_items"):
+        items(matrix=dict.fromkeys("abc", DIGITS), exclude=[{"a": 1}], max_items=99)
 
 
 def test_matrix_with_too_much_total_text_is_rejected() -> None:

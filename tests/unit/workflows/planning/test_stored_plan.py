@@ -73,7 +73,7 @@ def test_loaded_definition_equals_parsed_one(source: str | Path, parser: Mock) -
 
 def test_planner_version_changes_with_the_plans() -> None:
     checksum = str(load_workflow(MANY_FEATURES).stored_plan)[:16]
-    assert (stored_plan.PLANNER_VERSION, checksum) == (21, "61eebf89433887f5"), (
+    assert (stored_plan.PLANNER_VERSION, checksum) == (22, "8603122854211340"), (
         "increase PLANNER_VERSION, then update both"
     )
 

@@ -16,7 +16,7 @@ from warrener.formats.json_utils import Json
 from warrener.sdk.encoding import OPTION_STRING_PATTERN
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
-from warrener.workflows.templates.shell_scripts import compile_script
+from warrener.workflows.templates.shell_scripts import compile_script, split_script
 
 SHOW = "show() { for word; do printf '%s\\0' \"$word\"; done; }\n"
 FRAGMENTS = [*"'\"\\\n\r\t $`*?[]{}()<>|&;#!~=-\x01\x7fé𝄞2", "$(echo x)", "{{ x }}", "{%", "'\\''", "EOF", "-n"]
@@ -55,9 +55,13 @@ POSIX_PLACES = {
     "if [ {{ x }} = {{ x }} ]; then show \\\n  {{ x }}; fi": "X",
     ": <<'EOF' # it's\n\"'\nEOF\nshow {{ x }}": "X",
     ': $((1 << 2)) "${e:-"}"}" `echo` $#; show a#{{ x }}': "a#X",
+    'v="a {{ x }}$#"; show "$v"': "a X0",
+    'export v="{{ x }}"; show "$v"': "X",
+    'e=; v="$e{{ x }}$(printf %s. {{ x }})" eval \'show "$v"\'': "XX.",
     'sh -c \'printf "%s\\0" "$1"\' sh {{ x }}': "X",
 }
 BASH_PLACES = {
+    'show "$(echo "<{{ x }}>")"': "<X>",
     'a=({{ x }}); show "${a[@]}"': "X",
     "[[ {{ x }} == {{ x }} ]] && show {{ x }}": "X",
     "cat <(show {{ x }})": "X",
@@ -110,17 +114,25 @@ def test_script_file_cannot_be_the_input_of_its_command(path: str) -> None:
 
 SYNTAX = [
     *"'\"`\\$#(){};\n ", "$(", "$((", "))", "${v:-", "$'", "<<E\n", "<<'E'\n", "\nE\n", "\\\n", "a[", "]=", "v=", "[[ ",
-    " ]]", " -eq 1", "eval ", "echo ", "case a in a) ", ";; esac", "{{ x }}", "{{ x }}",
+    " ]]", " -eq 1", "eval ", "echo ", "case a in a) ", ";; esac", "{{ x }}", "{{ x }}", '"{{ x }}"', 'v="', "export ",
+    "| sh", "{{ n }}", "<<1\n",
 ]  # fmt: skip
 ATTACKS = ["$(>hit)", "`>hit`", "a[$(>hit)]", "\n>hit\n", "';>hit;'", '";>hit;"', "\nE\n>hit\n", ";>hit;#"]
+STARTS = st.sampled_from(["echo ", 'echo "', 'v="', "{{ n }} "])
 SYNTAX_RUNS = st.lists(st.sampled_from(SYNTAX), max_size=5).map("".join)
 
 
 @settings(max_examples=case_count(150), deadline=None)
-@given(before=SYNTAX_RUNS, after=SYNTAX_RUNS)
-def test_no_accepted_script_runs_a_value(directory: Path, before: str, after: str) -> None:
+@given(
+    parts=st.tuples(STARTS, SYNTAX_RUNS, st.just("{{ x }}"), SYNTAX_RUNS, st.sampled_from(["", '"'])),
+    plain=st.sampled_from([1, -1, "E", "eval", "bash"]),
+)
+def test_no_accepted_script_runs_a_value(directory: Path, parts: tuple[str, ...], plain: Json) -> None:
+    script = "".join(parts)
     try:
-        scripts = [render(f"echo {before}{{{{ x }}}}{after}", x=attack) for attack in ATTACKS]
+        indexes = [index for index, node in enumerate(split_script(script)[1]) if getattr(node, "name", "") == "n"]
+        template = compile_script(script, indexes)
+        scripts = [template.render({"x": attack, "n": plain}, TemplateOutputBudget()) for attack in ATTACKS]
     except TemplateError:
         return
     driver = 'for script; do (eval "$script"); done'
@@ -146,7 +158,19 @@ def test_scanner_accepts_or_rejects_any_text(pieces: list[str]) -> None:
 
 UNSAFE = {
     "inside single quotes": ["echo '@'", "echo $'@'", "echo \"$(echo '@')\"", "echo 'a\n@'"],
-    "inside double quotes": ['echo "@"', 'echo $"@"', 'echo "\\" @"', 'echo "$(echo) @"', 'echo "$@"'],
+    "inside double quotes": [
+        'psql -c "@"',
+        'echo $"@"',
+        'tool "\\" @"',
+        'tool "$(echo) @"',
+        'echo "$@"',
+        'echo "\\@"',
+        'echo a > "@"',
+        'a=("@")',
+        'a="$(tool "@")"',
+        'tool a="@"',
+        '[[ "@" == a ]]',
+    ],
     "inside backticks": ["echo `echo @`", 'echo "`echo @`"'],
     "here-document": ["cat <<E\n@\nE", "cat <<'E'\n@\nE", "cat <<A <<B\nA\n@\nB", "cat <<@", "cat <<E\n E\n@"],
     "in a comment": ["echo # @", "echo;#@", "#!/bin/bash @", "a=(\n# @\n)"],
@@ -184,6 +208,10 @@ UNSAFE = {
         "xargs bash -c -- @",
         "$SHELL -c @",
         "echo @ | sh",
+        'echo "@" | sh',
+        'ssh host "ls @"',
+        'sed "s/a/@/"',
+        'ssh host "$(echo "@")"',
         "echo @ |\n bash",
         "bash <<< @",
         "source <(echo @)",
@@ -198,7 +226,7 @@ UNSAFE = {
     "name of a command": ["@", "a=1 @ b", "true && @", "echo $(@)", "exec @", "$(echo @) a", "if @; then :; fi"],
     "name of a variable": ["read @", "unset @", "[ -v @ ]", "test @ @", "[[ -v @ ]]", "for @ in a; do :; done"],
     "builtin that can evaluate": ["declare -i a=@", "local a=@", "export @", "printf -v @ a"],
-    "may evaluate": ["RANDOM=@", "declare -i a; a=@", "PS4=@"],
+    "may evaluate": ["RANDOM=@", "declare -i a; a=@", "PS4=@", 'PS4="@"', 'declare -i a; a="@"'],
     "format of printf": ["printf @"],
     "option of the shell": ["bash -@ a", "bash -o @ a"],
     "follows >&": ["echo >&@"],
@@ -244,7 +272,7 @@ def test_common_script_is_accepted(script: str) -> None:
 
 def test_error_names_the_line_and_the_template() -> None:
     with pytest.raises(TemplateError, match=r"^\{\{ y \}\} on line 3 of the script is inside double quotes"):
-        compile_script("""echo {{ x }} {{ '}}' }}\n\necho {{ x }} "{{ y }}"\n""")
+        compile_script("""echo {{ x }} {{ '}}' }}\n\ntool {{ x }} "{{ y }}"\n""")
 
 
 @pytest.mark.parametrize(

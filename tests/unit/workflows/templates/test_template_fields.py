@@ -24,6 +24,7 @@ JOB = {
     "argv": ["a"],
     "env": {"A": "a"},
     "files": {"f": "a"},
+    "templates": {"t": "a\n"},
     "inputs": ["i"],
     "outputs": ["o"],
     "optional": ["o"],

@@ -157,7 +157,9 @@ def test_error_describes_problem_and_suggests_nearest_name(text, args):
         "{{ params['__class__'] }}",
         "{{ params.list.append(1) }}",
         "{{ params.name.format(params) }}",
-        "{{ '%s' % params.name }}",
+        "{{ '%r' % params.name }}",
+        "{{ '%(name)s' % params }}",
+        "{{ '%999999999d' % 1 }}",
         "{{ run.__init__.__globals__ }}",
         "{{ self }}",
         "{{ cycler.__init__.__globals__.os.popen('id').read() }}",
@@ -307,3 +309,22 @@ def test_any_expression_yields_json_or_template_error(expression, params):
             template.render({"params": params, "run": {}, "tasks": {}}, TemplateOutputBudget()),
             allow_nan=False,
         )
+
+
+@pytest.mark.parametrize(("expression", "expected"), [
+    ("range(3)", [0, 1, 2]), ("range(10, 0, -4)", [10, 6, 2]), ("range(2) | length", 2), ("7 % 4", 3),
+    ("'%03d' % 7", "007"), ("'%03d' % '7'", "007"), ("'%d_%.2f%%' % (1.0, '0.5')", "1_0.50%"), ("'%s' % true", "true"),
+    ("'%03d' | format(7)", "007"), ("7 | format('%03d')", "007"), ("0.5 | format('.1e')", "5.0e-01"),
+    ("[{'a b': 1}, {'a b': 2}]['a b']", [1, 2]),
+])  # fmt: skip
+def test_ranges_formats_and_columns(expression: str, expected: object) -> None:
+    assert compile_template(f"{{{{ {expression} }}}}").render({}, TemplateOutputBudget()) == expected
+
+
+@pytest.mark.parametrize(("expression", "message"), [
+    ("'%d' % 2.5", "would cut off the fraction"), ("'%d' % '1,5'", "needs a number"), ("'%d%d' % 1", "needs 2 values"),
+    ("'{:03d}'.format(1)", "'%03d' % seed"), ("range('3')", "add . int"), ("range(1, 2, 0)", "must not be zero"),
+])  # fmt: skip
+def test_mistake_in_a_range_or_a_format_is_named(expression: str, message: str) -> None:
+    with pytest.raises(TemplateError, match=message):
+        compile_template(f"{{{{ {expression} }}}}").render({}, TemplateOutputBudget())

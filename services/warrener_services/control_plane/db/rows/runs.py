@@ -141,6 +141,8 @@ class RunRow:
     """Whether it is from before version 0.4, so that the recorded inputs of its jobs lack what their scripts name."""
     has_narrow_inputs: bool | None = None
     """Whether it is from before version 0.5, which finds more of what the code of a job names."""
+    has_old_names: bool | None = None
+    """Whether its chain is from before version 0.5, which names more items by their values. It keeps its names."""
     requests_gpus: bool | None = None
     """Whether any task of its workflow has `gpus` among its resources."""
     revised: bool = field(default=False, init=False)

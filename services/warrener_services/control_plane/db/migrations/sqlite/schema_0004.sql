@@ -615,7 +615,7 @@ CREATE TABLE runs (
     is_backfill BOOLEAN,
     copied_bytes BIGINT,
     is_application BOOLEAN,
-    results_url TEXT, repeats_work BOOLEAN, used_variables TEXT, lacks_script_files BOOLEAN, has_narrow_inputs BOOLEAN, requests_gpus BOOLEAN,
+    results_url TEXT, repeats_work BOOLEAN, used_variables TEXT, lacks_script_files BOOLEAN, has_narrow_inputs BOOLEAN, has_old_names BOOLEAN, requests_gpus BOOLEAN,
     PRIMARY KEY (id),
     CONSTRAINT runs_state_check CHECK (state = 'accepted' OR state = 'running' OR state = 'cancelling' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled'),
     CONSTRAINT runs_shard_check CHECK (shard BETWEEN 0 AND 1023),
