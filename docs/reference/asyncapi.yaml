@@ -1176,6 +1176,14 @@ components:
           - type: 'null'
           default: null
           title: Partial Output Host
+        input_producer:
+          anyOf:
+          - exclusiveMaximum: 2147483648
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Input Producer
         started:
           default: true
           title: Started

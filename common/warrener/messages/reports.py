@@ -99,6 +99,8 @@ class AttemptReport(AttemptScopedModel):
     """The directory with the files that a failed attempt wrote."""
     partial_output_host: Annotated[str, Field(max_length=255), SanitizeForStorage] | None = None
     """The host that has this directory."""
+    input_producer: int | None = Field(default=None, ge=0, lt=2**31)
+    """The task that made the file which the message of a failure names last. Only the scheduler knows its name."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 

@@ -208,6 +208,7 @@ def add_details(result: results.AttemptResult, assignment: AssignedAttempt) -> N
         first, line_end, rest = result.message.partition("\n")
         notes = filter(None, (assignment.exit_summary, assignment.failure_note))
         result.message = "; ".join([first, *notes]) + line_end + rest
+        result.input_producer = assignment.input_producer
         directory = assignment.partial_output_dir
         if directory is not None and len(str(directory)) <= MAX_PARTIAL_OUTPUT_DIR_CHARS:
             result.partial_output_dir = str(directory)

@@ -105,6 +105,8 @@ class AssignedAttempt:
     """A user-facing summary of how the attempt's steps ended, if it has several. It is reported for every outcome."""
     failure_note: str = ""
     """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
+    input_producer: int | None = None
+    """See `AttemptReport.input_producer`."""
     warning: str = ""
     """Something that the user should know although the attempt has succeeded. It is reported only then."""
     partial_output_dir: Path | None = None

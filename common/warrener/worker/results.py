@@ -65,6 +65,7 @@ class AttemptResult:
     has_warning: bool = False
     partial_output_dir: str | None = None
     partial_output_host: str | None = None
+    input_producer: int | None = None
 
     @property
     def size_bytes(self) -> int:
@@ -86,6 +87,7 @@ class AttemptResult:
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
             partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host, job=self.job,
             files=self.files, inputs=self.inputs, usage=self.usage, progress=self.progress,
+            input_producer=self.input_producer,
         )  # fmt: skip
 
 

@@ -159,8 +159,43 @@ async def test_failure_on_a_path_in_an_earlier_directory_is_explained(project: P
     await project.run("realpath small.txt > list", outputs=["list"])
     assignment = project.assign(f"xargs cat < list {redirection}", inputs=["list", "small.txt"])
     await project.worker.expect_failure(assignment)
-    assert assignment.failure_note.startswith("the job used the absolute path of small.txt in the private directory")
-    assert assignment.failure_note.endswith("`workdir: project`")
+    assert assignment.failure_note == (
+        "the input list has a path in the private directory of an earlier job, which is deleted when that job ends; "
+        "give the earlier task `workdir: project`, or make it write relative paths, for a shared library with "
+        "`$ORIGIN` (CMake: `-DCMAKE_BUILD_RPATH_USE_ORIGIN=ON`)"
+    )
+    assert assignment.input_producer == 101
+
+
+async def test_path_in_an_earlier_directory_is_found_in_the_error_output_alone(project: Project) -> None:
+    await project.run("touch data; realpath data | tr / : > list", outputs=["list", "data"])
+    assignment = project.assign("tr : / < list | xargs cat", inputs=["list", "data"])
+    await project.worker.expect_failure(assignment)
+    assert assignment.failure_note.startswith("the job used the absolute path of data in the private directory")
+    assert assignment.input_producer == 101
+
+
+async def test_script_whose_interpreter_was_in_an_earlier_directory_is_named(project: Project) -> None:
+    script = 'mkdir env; pwd > env/log; cp /bin/sh env; echo "#!$PWD/env/sh" > env/tool; chmod +x env/tool'
+    await project.run(script, outputs=["env"])
+    assignment = project.assign("env/tool 2> /dev/null", inputs=["env"])
+    await project.worker.expect_failure(assignment)
+    assert assignment.failure_note.startswith("the input env/tool has a path in the private directory")
+    assert "; if this job needs that path, give" in assignment.failure_note
+
+
+@pytest.mark.parametrize(
+    ("script", "inputs"),
+    [
+        pytest.param("pwd > a; touch b", ["b"], id="not an input"),
+        pytest.param("truncate -s 8M a; pwd >> a; touch b", ["a", "b"], id="beyond the limit"),
+    ],
+)
+async def test_search_for_earlier_directories_is_limited(project: Project, script: str, inputs: list[str]) -> None:
+    await project.run(script, outputs=["a", "b"])
+    assignment = project.assign("exit 1", inputs=inputs)
+    await project.worker.expect_failure(assignment)
+    assert (assignment.failure_note, assignment.input_producer) == ("", None)
 
 
 COMMIT = "git add . && git -c user.name=a -c user.email=a@example.org commit -qm"

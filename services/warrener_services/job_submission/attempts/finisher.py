@@ -44,7 +44,7 @@ from warrener_services.job_submission.building.job_builder import (
     extract_setup_error,
 )
 from warrener_services.job_submission.files.checkpoints import StoredCheckpoints
-from warrener_services.job_submission.files.job_files import JobFiles, explain_earlier_directory
+from warrener_services.job_submission.files.job_files import JobFiles
 from warrener_services.job_submission.outcome import (
     UsedFiles,
     get_job_output,
@@ -208,9 +208,10 @@ class JobFinisher:
             note, _ = await self._check_inputs(launched)
         logged = (text.replace(f"{launched.job.directory}/", "") for text in tails.values())
         error_text = "\n".join(filter(None, [error_text, *logged]))
-        note = note or explain_earlier_directory(error_text, assignment.ref)
         note = note or await self._files.explain_failure(assignment.dispatch, spec, error_text)
-        assignment.failure_note = note or spec.index_hint
+        earlier = await self._files.explain_earlier_directory(assignment.dispatch, spec, error_text)
+        assignment.failure_note = "; ".join(filter(None, [note or spec.index_hint, earlier.text]))
+        assignment.input_producer = earlier.producer
 
     async def save_full_log(self, handle: JobHandle, redactor: SecretRedactor) -> None:
         """Keep all that a job has printed so far."""

@@ -58,6 +58,7 @@ from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.building.job_builder import apply_default_image
 from warrener_services.job_submission.errors import translate_os_errors
+from warrener_services.job_submission.files.failure_hints import Hint, explain_earlier_directory
 from warrener_services.job_submission.files.input_examination import (
     InputExaminer,
     ResolvedInputs,
@@ -85,8 +86,6 @@ _MAX_DISK_FULL_BACKOFF_S = 60.0
 _MAX_DEFERRED_ENTRIES = 100
 _MAX_DEFERRED_BYTES = 16 * 1024 * 1024
 _TASK_FILES = TypeAdapter(TaskFiles)
-_PRIVATE_PATH_PATTERN = re.compile(r"/work/(\w{16}-\d+-\d+)/files\b/?(?:\.job/)*([^\s:'\"‘’]{0,200})")
-"""Matches a path in the private directory of an attempt, on any host."""
 _ABSENT_PATH_PATTERN = re.compile(
     r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
 )
@@ -528,6 +527,24 @@ class JobFiles(JobStorage):
                 return
         del error.exception[VALUE]
 
+    async def explain_earlier_directory(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> Hint:
+        """Return a hint if a failed job may have followed a path into the private directory of an earlier one."""
+        try:
+            files = self.open(dispatch)
+            upstream = await files.load(dispatch.layers)
+            upload = await files.load_upload(spec.code)
+        except (OSError, TaskFailedError):
+            return Hint()
+
+        def list_inputs() -> Sequence[Entry]:
+            with suppress(OSError, TaskFailedError):
+                resolver = InputResolver(spec, upstream, SourceReader(self.access, None), upload)
+                return resolver.resolve(is_private=not self.get_project_dir(spec), missing_ok=True).entries
+            return []
+
+        inputs = await run_in_thread(list_inputs) if dispatch.layers else []
+        return await explain_earlier_directory(dispatch.ref, error_text, inputs, files)
+
     async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
         """Return a hint if a job's error output points to a problem with its files, or else nothing."""
         if not self.host.is_local and (full := DISK_FULL_PATTERN.search(error_text)):
@@ -549,18 +566,6 @@ class JobFiles(JobStorage):
         with suppress(TaskFailedError):
             return await run_in_thread(explain) if error_text else ""
         return ""
-
-
-def explain_earlier_directory(error_text: str, ref: AttemptRef) -> str:
-    """Return a hint if the error output of an attempt has a path in the private directory of another, or nothing."""
-    names = [name for attempt, name in _PRIVATE_PATH_PATTERN.findall(error_text) if attempt != ref.file_name]
-    if not names:
-        return ""
-    return (
-        f"the job used {f'the absolute path of {names[0]}' if names[0] else 'a path'} in the private directory of an "
-        "earlier job, which is deleted when that job ends; make that job write relative paths, or give both tasks "
-        "`workdir: project`"
-    )
 
 
 async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..., Awaitable[T]], *args: object) -> T:

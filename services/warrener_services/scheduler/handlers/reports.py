@@ -185,7 +185,17 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     # A retry clears these fields, because the next attempt removes the directory.
     row.partial_output_dir = report.partial_output_dir
     row.partial_output_host = report.partial_output_host
-    fail_attempt(tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker)
+    message = _add_input_producer(tick, row, report)
+    fail_attempt(tick, row, report.cause or FailureCause.ERROR, message, report.exit_code, worker=worker)
+
+
+def _add_input_producer(tick: Tick, row: TaskRow, report: AttemptReport) -> str:
+    """Return the message of a failure, with the name of the task that has made the input which it mentions."""
+    producers = [] if report.input_producer is None else tick.tasks.find_all(row.run, [report.input_producer])
+    if not producers:
+        return report.message
+    first, line_end, rest = report.message.partition("\n")
+    return f"{first}; task {producers[0].name} made that file{line_end}{rest}"
 
 
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
