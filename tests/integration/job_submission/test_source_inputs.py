@@ -198,6 +198,32 @@ async def test_search_for_earlier_directories_is_limited(project: Project, scrip
     assert (assignment.failure_note, assignment.input_producer) == ("", None)
 
 
+@pytest.mark.parametrize("script", ["cp -r src build", "mkdir build; cp src/a build/", "cp -r src tmp; mv tmp build"])
+async def test_job_creates_its_output_directory_itself(project: Project, script: str) -> None:
+    project.write("src/a", "text")
+    await project.run(script, inputs=["src/"], outputs=["build/"])
+    assert project.outputs["build/a"] == "text"
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["cp small.txt build/", "cp small.txt large.dat build", "cd build", "sh -c 'cd build'", "echo > ./build/a"],
+)
+async def test_job_that_expects_its_output_directory_is_told_to_create_it(project: Project, script: str) -> None:
+    assignment = project.assign(script, outputs=["build/"])
+    await project.worker.expect_failure(assignment)
+    assert assignment.failure_note == (
+        "the output directory build/ does not exist until the job creates it; start the command with `mkdir -p build`"
+    )
+
+
+@pytest.mark.parametrize("script", ["mkdir build; echo > build/a; cat build/b", "cat rebuild/a", "cat build"])
+async def test_other_missing_files_are_not_blamed_on_the_output_directory(project: Project, script: str) -> None:
+    assignment = project.assign(script, outputs=["build/"])
+    await project.worker.expect_failure(assignment)
+    assert assignment.failure_note == ""
+
+
 COMMIT = "git add . && git -c user.name=a -c user.email=a@example.org commit -qm"
 
 

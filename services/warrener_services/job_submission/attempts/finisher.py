@@ -44,6 +44,7 @@ from warrener_services.job_submission.building.job_builder import (
     extract_setup_error,
 )
 from warrener_services.job_submission.files.checkpoints import StoredCheckpoints
+from warrener_services.job_submission.files.failure_hints import explain_missing_directory
 from warrener_services.job_submission.files.job_files import JobFiles
 from warrener_services.job_submission.outcome import (
     UsedFiles,
@@ -209,6 +210,7 @@ class JobFinisher:
         logged = (text.replace(f"{launched.job.directory}/", "") for text in tails.values())
         error_text = "\n".join(filter(None, [error_text, *logged]))
         note = note or await self._files.explain_failure(assignment.dispatch, spec, error_text)
+        note = note or explain_missing_directory(spec.outputs, error_text, failed.written)
         earlier = await self._files.explain_earlier_directory(assignment.dispatch, spec, error_text)
         assignment.failure_note = "; ".join(filter(None, [note or spec.index_hint, earlier.text]))
         assignment.input_producer = earlier.producer

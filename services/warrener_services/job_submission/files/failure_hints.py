@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import stat
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -24,6 +25,7 @@ from warrener.model.ids import AttemptRef
 
 _PRIVATE_PATH_PATTERN = re.compile(r"/work/(\w{16}-\d+-\d+)/files\b/?(?:\.job/)*([^\s:'\"‘’\0]{0,200})")
 """Matches a path in the private directory of an attempt, on any host."""
+_ABSENCE_PATTERN = re.compile(r"no such file|not a directory|nonexistent|not exist|can't cd", re.IGNORECASE)
 _MAX_SEARCHED_FILES = 1_000
 _MAX_SEARCHED_BYTES = 64 * 1024 * 1024
 _MAX_HEAD_BYTES = 8 * 1024 * 1024
@@ -103,3 +105,19 @@ def _find_referring_input(candidates: Sequence[Entry], files: RunFiles, attempts
             if any(not attempts or path[1] in attempts for path in found):
                 return entry
     return None
+
+
+def explain_missing_directory(outputs: Sequence[str], error_text: str, written: Sequence[str]) -> str:
+    """Return a hint if a job has used an output as a directory, but has `written` nothing there.
+
+    Warrener does not create such a directory, because `cp -r src build` and `mv tmp build` would then silently put
+    their files one level deeper.
+    """
+    errors = "\n".join(filter(_ABSENCE_PATTERN.search, error_text.splitlines()))
+    for name in (name for name in outputs if name in errors):
+        path = rf"(\./)?{re.escape(name)}"
+        is_used = re.search(rf"(?<![\w./-]){path}/|(cd: |cd to |target ['‘]|\*\*\* ){path}(?![\w.-])", errors)
+        if is_used and not any(file.startswith(f"{name}/") for file in written):
+            advice = f"start the command with `mkdir -p {shlex.quote(name)}`"
+            return f"the output directory {name}/ does not exist until the job creates it; {advice}"
+    return ""
