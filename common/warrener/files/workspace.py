@@ -96,6 +96,7 @@ class WorkspacePlan(NamedTuple):
         job: A file name that is the same in every run for a job with this command, variables and inputs.
         places: The real target of each symbolic link in `project_dir` through which the job writes an output.
         lists_inputs: Whether `support/inputs` has the paths of the inputs, if there are any.
+        rebuilt: The compiled files among the sources, which are copies that the job may replace.
     """
 
     inputs: Sequence[Entry] = ()
@@ -112,6 +113,7 @@ class WorkspacePlan(NamedTuple):
     job: str = ""
     places: dict[str, str] = {}  # noqa: RUF012 - it is never modified
     lists_inputs: bool = False
+    rebuilt: Sequence[str] = ()
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -322,7 +324,7 @@ class Workspace:
 
     def _select_linked(self, inputs: Sequence[Entry], plan: WorkspacePlan) -> set[Entry]:
         """Return the files among some inputs that become symbolic links."""
-        written = PathPatterns((*plan.outputs, *plan.writable))
+        written = PathPatterns((*plan.outputs, *plan.writable, *plan.rebuilt))
         files = (entry for entry in inputs if entry.kind == "file" and plan.input_mode == "symlink")
         return {e for e in files if e.path not in written and (e.source or self._store.has_copy(e.key))}
 
@@ -560,6 +562,7 @@ class _OutputScan:
         self._outputs = PathPatterns(placed.plan.outputs)
         self._temporary = PathPatterns(placed.plan.temporary)
         self._sources = PathPatterns(entry.path for entry in placed.plan.inputs if entry.task < 0)
+        self._rebuilt = {*placed.plan.rebuilt}
         self._followed: list[Path] = []
         self._entries: list[Entry] = []
         self._discarded: list[str] = []
@@ -659,7 +662,9 @@ class _OutputScan:
 
     def _check_input(self, entry: Entry, stats: os.stat_result) -> None:
         """Raise `TaskFailedError` if an input was modified, unless that makes it one of the job's outputs."""
-        is_output = not self._plan.outputs and entry.task >= 0
+        if self._plan.outputs and entry.path in self._rebuilt:
+            return
+        is_output = not self._plan.outputs and (entry.task >= 0 or entry.path in self._rebuilt)
         if not is_output and (find_volatile_root(entry.path) or self._is_source_wal(entry.path + WAL_SUFFIX)):
             return
         if not self._is_modified(entry, stats):

@@ -58,6 +58,12 @@ from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.building.job_builder import apply_default_image
 from warrener_services.job_submission.errors import translate_os_errors
+from warrener_services.job_submission.files.earlier_builds import (
+    list_build_products,
+    mark_outdated,
+    reject_old_objects,
+    runs_make,
+)
 from warrener_services.job_submission.files.failure_hints import Hint, explain_earlier_directory
 from warrener_services.job_submission.files.input_examination import (
     InputExaminer,
@@ -216,7 +222,13 @@ class JobFiles(JobStorage):
         if conflicts := selected.inputs.conflicts:
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")
-        if selected.project_dir is not None:
+        products = list[str]()
+        if spec.function is None and runs_make(selected.inputs.words):
+            products = await run_in_thread(list_build_products, spec, entries, files.local)
+        if selected.project_dir is None:
+            entries = mark_outdated(entries, products)
+        else:
+            reject_old_objects(spec, products)
             warnings += await _prepare_project(selected.project_dir, selected, entries, files)
             if is_started and (spec.inputs or spec.outputs):
                 found, places = await run_in_thread(self._check_project, assignment, selected.project_dir, selected)
@@ -236,6 +248,7 @@ class JobFiles(JobStorage):
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
             places=places,
+            rebuilt=products,
             lists_inputs=spec.function is not None,
             stores_manifests=stores_manifests,
             job=compute_job_key(dispatch, resolved.digest) if spec.outputs and selected.project_dir is None else "",
