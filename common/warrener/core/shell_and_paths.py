@@ -20,7 +20,8 @@ GIT_REPOSITORY_ENV_VARS = frozenset({
     "GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH",
 })  # fmt: skip
 """The variables that direct Git to a repository. A command has them if a Git hook has started it."""
-R_SUFFIXES = (".R", ".r")
+R_MARKDOWN_SUFFIXES = (".Rmd", ".rmd", ".RMD")
+R_SUFFIXES = (".R", ".r", *R_MARKDOWN_SUFFIXES)
 _MAX_VARIABLE_CHARS = 32_000
 """Linux allows 128 KiB for one variable, so a script that gathers thousands of files needs several."""
 _POSIX_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})

@@ -15,6 +15,7 @@ from pathlib import Path
 from cachetools import LRUCache
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import R_SUFFIXES
 from warrener.files.base import (
     MAX_SCRIPT_BYTES,
     ContentStore,
@@ -257,7 +258,7 @@ class RunFiles:
                     for file in _list_files(sources)
                     if file.size_bytes <= MAX_SCRIPT_BYTES
                     or file.mode & 0o100  # A program of any size may be a script.
-                    or file.path.endswith((".py", ".sh", ".R", ".r", ".ipynb"))
+                    or file.path.endswith((".py", ".sh", ".ipynb", *R_SUFFIXES))
                 ]
                 await self.fetch(candidates)
                 known = sources, await run_in_thread(list_scripts, candidates, self.local)

@@ -25,6 +25,7 @@ from warrener.api.links import API_PREFIX
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
+from warrener.core.shell_and_paths import R_SUFFIXES
 from warrener.files.base import ProgressReporter, WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry
@@ -332,5 +333,5 @@ def list_scripts(files: Iterable[Entry], store: DirectoryStore) -> list[Entry]:
             return os.pread(descriptor, 200, 0).lstrip().startswith(b"#!")
         return True
 
-    suffixes = (".py", ".sh", ".R", ".r", ".ipynb")
+    suffixes = (".py", ".sh", ".ipynb", *R_SUFFIXES)
     return [entry for entry in files if entry.path.endswith(suffixes) or may_be_script(entry)]

@@ -37,7 +37,7 @@ _ARITHMETIC_PATTERN = re.compile(r"\$\(\(([^\n]{0,200}?)\)\)")
 _ENVIRONMENT_PATTERN = re.compile(r"\$\{!\w+\}|\b(?:printenv|ENVIRON|getenv)\b|\bENV[{\[]")
 """Matches where a command may look up a variable by a name without `$`."""
 _MAX_WORD_LENGTH = 4096
-_R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
+_R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr](?:md|MD)?)["']""")
 
 
 class CommandWord(NamedTuple):

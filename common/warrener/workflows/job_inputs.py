@@ -107,7 +107,7 @@ _STATE_NAMES = frozenset({".warrener"})
 _IGNORED_NAMES = _STATE_NAMES | {".git", "__pycache__"}
 """Directories that change by themselves. Mentioning one in a command does not make it an input."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
-_SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".R", ".r", ".Rmd", ".pl", ".jl", ".awk")
+_SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".pl", ".jl", ".awk", *R_SUFFIXES)
 _VALUES_DIR = ".values"
 _MISSING_TARGET = "the target of this link does not exist"
 _NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"

@@ -20,7 +20,7 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.core.shell_and_paths import R_SUFFIXES
+from warrener.core.shell_and_paths import R_MARKDOWN_SUFFIXES, R_SUFFIXES
 from warrener.fs.notebooks import NOTEBOOK_SUFFIX, SHELL_FUNCTION, to_python_source
 from warrener.fs.python_imports import iter_imports, list_with_parents, parse_any_source
 from warrener.fs.python_projects import is_local_path
@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
 _IPYTHON_PATTERN = re.compile(rf"{SHELL_FUNCTION}|get_ipython|(?<![\w.])(exit|quit)\b".encode())
 _UNKNOWN_START_PATTERN = re.compile(rf"^(\./)*({UNKNOWN}+(/+|\Z)(\./)*)+")
+_R_MARKDOWN_CODE_PATTERN = re.compile(
+    r"^[ \t>]*```+ *\{[rR]\b(.*?)^[ \t>]*```+[ \t\r]*$|`r ([^`]+)`", re.MULTILINE | re.DOTALL
+)
+"""Matches a chunk of R with its options, or inline code."""
 _INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
 _SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
 
@@ -105,6 +109,11 @@ def list_import_roots(script: str) -> list[str]:
     return ["workflow", "."] if script.startswith("workflow/") else ["."]
 
 
+def _extract_r_code(document: str) -> str:
+    """Return the code of an R Markdown file. In its prose, an apostrophe would seem to start a string."""
+    return "\n".join(chunk or inline for chunk, inline in _R_MARKDOWN_CODE_PATTERN.findall(document))
+
+
 class ScriptScanner:
     """Examines the scripts of one directory, and reads each file once. All methods block on disk I/O.
 
@@ -128,7 +137,9 @@ class ScriptScanner:
         script = request.path
         source = self._read(script) if request.code is None else request.code.encode(errors="replace")
         if script.endswith(R_SUFFIXES):
-            return self._to_uses(script, find_r_names(script, source.decode(errors="replace")))
+            text = source.decode(errors="replace")
+            code = _extract_r_code(text) if script.endswith(R_MARKDOWN_SUFFIXES) else text
+            return self._to_uses(script, find_r_names(script, code))
         if is_notebook := script.endswith(NOTEBOOK_SUFFIX):
             given = (f"\n{name} = given()" for name in request.parameters if name.isidentifier())
             source = to_python_source(source) + "".join(given).encode()

@@ -26,7 +26,7 @@ from warrener.client.sync_client import Client
 from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import ConflictError, InvalidRequestError
-from warrener.core.shell_and_paths import STRICT_BASH, build_script_command, format_command
+from warrener.core.shell_and_paths import R_MARKDOWN_SUFFIXES, STRICT_BASH, build_script_command, format_command
 from warrener.files.base import MissingContentError
 from warrener.fs.python_projects import find_project_root
 from warrener.local.results import download_arguments
@@ -136,8 +136,8 @@ def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView)
     spec = inputs.spec
     steps = {".command-before.sh": spec.get("before"), ".command.sh": spec, ".command-after.sh": spec.get("after")}
     scripts = {name: _format_script(step["argv"]) for name, step in steps.items() if step}
-    if spec.get("script", "").endswith((".py", ".ipynb")):
-        scripts[".command.sh"] = f'python3 "${LAUNCHER_VARIABLE}" {format_command(spec["argv"][1:])}\n'
+    if spec.get("script", "").endswith((".py", ".ipynb", *R_MARKDOWN_SUFFIXES)):
+        scripts[".command.sh"] = f'{spec["argv"][0]} "${LAUNCHER_VARIABLE}" {format_command(spec["argv"][1:])}\n'
     changes = {"argv": build_script_command(_SHELL_SCRIPT), "files": spec.get("files", {}) | scripts}
     # Through a link, or in the project, an edit would reach the store or the user's own files.
     isolated = inputs.model_copy(update={"spec": spec | {"workdir": "private", "input_mode": "copy"}})

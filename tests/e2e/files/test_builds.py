@@ -13,7 +13,10 @@ import pytest
 
 from tests.support.terminal import Terminal
 
-pytestmark = pytest.mark.skipif(not (shutil.which("cc") and shutil.which("make")), reason="needs cc and make")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (shutil.which("cc") and shutil.which("make")), reason="needs cc and make"),
+]
 
 SOURCES = {
     "src/model.c": "int f(void) { return VALUE; }\n",

@@ -22,6 +22,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from warrener.core.shell_and_paths import (
+    R_MARKDOWN_SUFFIXES,
     R_SUFFIXES,
     add_shell_fallback,
     build_script_command,
@@ -45,7 +46,7 @@ from warrener_services.job_submission.kinds import script_support
 from warrener_services.job_submission.kinds.base import CommandJobs
 
 LAUNCHER_VARIABLE: Final = "WARRENER_SCRIPT_LAUNCHER"
-"""The variable of a job with the path of the program that runs its Python script."""
+"""The variable of a job with the path of the program that runs its Python script, or renders its R Markdown."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 _NOTEBOOK_MODULES: Final = ("warrener_notebook.py", "warrener_parameters.py", "warrener_kernel.py")
 _R_ESCAPED_PATTERN: Final = re.compile(r'["\\\x00-\x1f\x7f]')
@@ -69,9 +70,9 @@ class ScriptJobs(CommandJobs):
         argv = spec.argv
         if _is_r(spec):
             env["R_PROFILE_USER"] = str(support / "profile.R")
-        else:
-            env[LAUNCHER_VARIABLE] = str(support / "warrener_main.py")
-            if argv == ("python3", spec.script):  # `warrener debug` starts a shell instead.
+        if launcher := _get_launcher(spec):
+            env[LAUNCHER_VARIABLE] = str(support / launcher)
+            if argv[1:] == (spec.script,):  # `warrener debug` starts a shell instead.
                 argv = (argv[0], env[LAUNCHER_VARIABLE], *argv[1:])
         return spec.model_copy(update={"argv": argv, "env": env})
 
@@ -99,6 +100,13 @@ def _is_r(spec: JobSpec) -> bool:
     return str(spec.script).endswith(R_SUFFIXES)
 
 
+def _get_launcher(spec: JobSpec) -> str | None:
+    """Return the name of the support file that runs a job's script. A plain R script needs none."""
+    if str(spec.script).endswith(R_MARKDOWN_SUFFIXES):
+        return "render.R"
+    return None if _is_r(spec) else "warrener_main.py"
+
+
 def _count_threads(spec: JobSpec) -> int:
     return math.ceil(spec.resources.cpus or 1)
 
@@ -123,7 +131,8 @@ def _build_support_files(spec: JobSpec, task_name: str, timeout_s: float | None,
         "replaced": [path for path in logs if path not in PathPatterns(spec.inputs)],  # As under Snakemake.
     }
     if _is_r(spec):
-        return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
+        code = {name: _read_code(name) for name in ("profile.R", _get_launcher(spec)) if name}
+        return {**code, "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
     values["import_roots"] = list_import_roots(normalize_path(str(spec.script)))
     values["split_dirs"] = sorted({*splits.values()} - {"."})
