@@ -1178,7 +1178,7 @@ components:
           title: Partial Output Host
         input_producer:
           anyOf:
-          - exclusiveMaximum: 2147483648
+          - maximum: 2147483647
             minimum: 0
             type: integer
           - type: 'null'

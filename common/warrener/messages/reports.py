@@ -11,7 +11,15 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.core.errors import FailureCause
-from warrener.formats.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
+from warrener.formats.field_types import (
+    MAX_INT32,
+    Count,
+    ExitCode,
+    SanitizeForStorage,
+    Seconds,
+    SequenceNumber,
+    UtcDatetime,
+)
 from warrener.formats.json_utils import Json
 from warrener.messages.base import (
     AttemptScopedModel,
@@ -99,7 +107,7 @@ class AttemptReport(AttemptScopedModel):
     """The directory with the files that a failed attempt wrote."""
     partial_output_host: Annotated[str, Field(max_length=255), SanitizeForStorage] | None = None
     """The host that has this directory."""
-    input_producer: int | None = Field(default=None, ge=0, lt=2**31)
+    input_producer: int | None = Field(default=None, ge=0, le=MAX_INT32)
     """The task that made the file which the message of a failure names last. Only the scheduler knows its name."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
