@@ -112,3 +112,11 @@ def test_make_in_the_project_stops_at_old_object_files(terminal: Terminal) -> No
     write_workflow(terminal, workdir="project", old_outputs="replace")
     output = terminal.run("run", "w.yaml").stdout
     assert "the job's inputs include src/main.o, src/model.o, which `make` may reuse from an earlier build" in output
+
+
+def test_make_works_in_the_project_with_only_the_sources_as_inputs(terminal: Terminal) -> None:
+    build_by_hand(terminal)
+    shell = "make -B -C src CFLAGS=-DVALUE=42"
+    write_workflow(terminal, workdir="project", old_outputs="replace", inputs=["src/*.c", "src/Makefile"], shell=shell)
+    terminal.check_output("run", "w.yaml")
+    assert (terminal.directory / "results/out.txt").read_text() == "42\n"
