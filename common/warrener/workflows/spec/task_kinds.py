@@ -26,7 +26,7 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
-from warrener.core.shell_and_paths import R_SUFFIXES, build_script_command, is_url, normalize_path
+from warrener.core.shell_and_paths import R_MARKDOWN_SUFFIXES, R_SUFFIXES, build_script_command, is_url, normalize_path
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     WritableTransfer,
@@ -153,7 +153,7 @@ CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]
 def _validate_script(value: str, info: ValidationInfo) -> str:
     if not is_unrendered(info, value) and not value.endswith((".py", ".ipynb", *R_SUFFIXES)):
         raise ValueError(
-            "expected the path of a Python or R script or of a notebook, which ends with .py, .R or .ipynb, "
+            "expected the path of a Python or R script or of a notebook, which ends with .py, .R, .Rmd or .ipynb, "
             f"got {describe_value(value)}; to run any other command, write shell"
         )
     return validate_relative_path(value, info)
@@ -665,6 +665,18 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
             raise ValueError("kwargs requires function; otherwise put the arguments in argv")
         if self.program is None and self.args:
             raise ValueError("args requires program; otherwise put the arguments in argv")
+        return self
+
+    @model_validator(mode="after")
+    def _validate_rendered_output(self, info: ValidationInfo) -> Self:
+        if self.script is None or not self.script.endswith(R_MARKDOWN_SUFFIXES):
+            return self
+        outputs = [path for path in self.outputs if path not in self.log_paths]
+        if len(outputs) != 1 or not (is_unrendered(info, outputs[0]) or re.fullmatch(r"[^*]*\.\w+", outputs[0])):
+            raise ValueError(
+                f"{self.script} is rendered to exactly one file, whose name needs an extension; write for example "
+                "`outputs: report.html`"
+            )
         return self
 
     @property
