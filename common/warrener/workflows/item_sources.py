@@ -46,7 +46,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer
 from warrener.workflows.job_inputs import SourceReader, suggest_path
-from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import ItemPath
 from warrener.workflows.planning.map_items import (
     MAX_GLOB_MATCHES,
@@ -240,6 +239,8 @@ def _check_table_inputs(
     spec: ListingSpec, texts: Sequence[str], upstream: FileView, upload: UploadedFiles | None, access: LocalAccess
 ) -> None:
     """Raise `TaskFailedError` if a row names an input that does not exist, and that no linked item may write."""
+    from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
+
     if (task := spec.table_map) is None:
         return
     fields = task["for_each"]

@@ -8,6 +8,7 @@ split may not exist yet. A gather selects its sources by its own keys, so it alw
 from __future__ import annotations
 
 import hashlib
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
@@ -17,7 +18,7 @@ from jinja2 import nodes
 from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import is_inner_path
-from warrener.files.patterns import may_overlap
+from warrener.files.patterns import is_recursive, is_selected, may_overlap
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import suggest_name
 from warrener.model.task_kinds import TaskKind
@@ -127,6 +128,8 @@ class _Wanted:
         self.values = dict[str, Mapping[str, Json]]()
         self.paths = set[str]()
         self.names = set[str]()
+        self.has_unknown_values = False
+        """Whether one of the paths cannot be divided into the values of its item, because they have slashes."""
 
     def add_values(self, variables: Mapping[str, Json], names: Sequence[str]) -> None:
         values = {name: variables[name] for name in names if name in variables}
@@ -168,7 +171,7 @@ class _Search:
         if key and (task := next((task for task in tasks if task.name == map_name and task.is_map), None)):
             if not self._run.knows_all_items(task.n):
                 self.wanted[task.n].names.add(key)
-                return [path for output in self._outputs[task.n] for path in output.render({})]
+                return self._list_patterns(task.n, has_slashes="/" in key)
             names = [f"{map_name}[{item.key}]" for item in self._run.items[task.n]]
             hint = suggest_name(request, names[:5_000]) or "".join(f"; the first is {name}" for name in names[:1])
             raise InvalidRequestError(f"{map_name} has no item {key}{hint}")
@@ -182,10 +185,22 @@ class _Search:
                 for n in likely or {n for n, _ in matches}:
                     self.wanted[n].paths.add(path)
                 return [path]
+        for path in filter(is_inner_path, (name.removeprefix(f"{self._results_dir}/"), name)):
+            unlisted = (task.n for task in tasks if task.is_map and not self._run.knows_all_items(task.n))
+            if writers := [n for n in unlisted if any(is_selected(path, one) for one in self._list_patterns(n))]:
+                for n in writers:
+                    self.wanted[n].paths.add(path)
+                    self.wanted[n].has_unknown_values = True
+                return [path]
         known = [*(task.name for task in tasks), *(path for _, item in items for path in item.outputs)]
         similar = [one for one in known if one.partition("/")[0] == name.partition("/")[0]] or known
         hint = suggest_name(name, similar[:5_000]) or "; give the path as it is in the outputs of a task"
         raise InvalidRequestError(f"no task writes {request}{hint}")
+
+    def _list_patterns(self, n: int, *, has_slashes: bool = True) -> list[str]:
+        """Return patterns for the outputs of all items of a task, given whether their values may have slashes."""
+        patterns = [path for output in self._outputs[n] for path in output.render({})]
+        return [re.sub(r"[^/*]*\*(?:.*\*)?", "**/*", one, count=1) for one in patterns] if has_slashes else patterns
 
     def _is_likely_writer(self, n: int, item: MapItem, path: str) -> bool:
         """Return whether an output matches a pattern without being taken for a directory because of a mere `*`."""
@@ -230,10 +245,17 @@ class _Search:
         for task in (tasks[n] for n in reversed(order) if n in self.wanted):
             wanted = self.wanted[task.n]
             selected = [*self._iter_selected(task)]
-            if selected or wanted.is_whole or wanted.values or wanted.names or task.n in kept:
+            if (
+                selected
+                or wanted.is_whole
+                or wanted.values
+                or wanted.names
+                or wanted.has_unknown_values
+                or task.n in kept
+            ):
                 kept.add(task.n)
                 kept.update(self._add_needs(task, selected))
-                self._add_needs_of_named_items(task)
+                self._add_needs_of_unknown_items(task)
                 self._add_named(task)
         for task in (tasks[n] for n in order if tasks[n].policy.is_finally):  # A cleanup still runs, but no report.
             needs = {*task.needs, *task.spec.get("task_numbers", {}).values()}
@@ -242,13 +264,13 @@ class _Search:
                 self.wanted[task.n].is_whole = True
         return [tasks[n] for n in sorted(kept)]
 
-    def _add_needs_of_named_items(self, task: TaskPlan) -> None:
-        """Select what items need of which only the keys are known: the same keys in a chain, and else whole tasks."""
-        names = self.wanted[task.n].names
+    def _add_needs_of_unknown_items(self, task: TaskPlan) -> None:
+        """Select what items with unknown values need: the same keys in a chain, and otherwise whole tasks."""
+        wanted = self.wanted[task.n]
         followed = {link.n for link in list_links(_get_fields(task)) if link.is_followed and not link.inputs}
-        for n in {*task.needs, *task.file_needs} if names else ():
-            if n in followed:
-                self.wanted[n].names.update(names)
+        for n in {*task.needs, *task.file_needs} if wanted.names or wanted.has_unknown_values else ():
+            if n in followed and not wanted.has_unknown_values:
+                self.wanted[n].names.update(wanted.names)
             else:
                 self.wanted[n].is_whole = True
 
@@ -332,5 +354,8 @@ def _bind_variables(output: ItemPath, known: Mapping[str, Json], path: str) -> d
     wildcards = [f"{{{piece.name}}}" for piece in pieces if isinstance(piece, nodes.Name) and piece.name not in known]
     [pattern, *_] = *output.render(known), ""
     is_ambiguous = any(name.count("*") > 1 for name in pattern.split("/"))
+    if path.count("/") == pattern.count("/") and not is_recursive(path):  # A `*` in the request says nothing.
+        pairs = zip(pattern.split("/"), path.split("/"), strict=True)
+        path = "/".join(own if "*" in requested else requested for own, requested in pairs)
     values = None if is_ambiguous else bind_wildcards(pattern, wildcards, path)
     return {name: value for name, value in (values or {}).items() if "*" not in value}

@@ -48,9 +48,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 77_000),
         ("scheduler", 89_000),
         ("gossip", 38_000),
-        ("job_submission", 58_000),
+        ("job_submission", 57_000),
         ("env_setup", 32_000),
-        ("data_staging", 44_000),
+        ("data_staging", 43_000),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_lines: int) -> None:

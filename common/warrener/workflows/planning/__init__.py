@@ -7,7 +7,9 @@ item_builder.py             builds the items of a task, each with the upstream i
 item_paths.py               renders the paths of items, and finds the items that write a path
 tables.py                   joins the tables of a map, and splits its lists into lines
 matrix.py                   turns a matrix into a table
-item_names.py               names items by their values
+item_tables.py              builds the table of a map from its sheets and its matrix
+item_names.py               says which values can name an item
+row_names.py                chooses those values for the rows of a table
 unquoted_values.py          finds the values that need no quotes in a script
 rendered_files.py           checks the files that a job renders from `templates`
 file_dependencies.py        the dependencies that follow from inputs and outputs

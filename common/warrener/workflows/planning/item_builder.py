@@ -18,26 +18,24 @@ A large list takes seconds to build, so the work is a generator that a scheduler
 
 from __future__ import annotations
 
-import posixpath
 import re
-import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial, reduce
+from functools import partial
 from itertools import chain, islice, product
 from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import nodes
 
-from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table
+from warrener.files.manifest import is_inner_path, is_user_table
 from warrener.files.patterns import iter_parents
 from warrener.formats.json_utils import Json, dump_json
 from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.model.task_states import TaskState
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
-from warrener.workflows.planning.item_names import choose_names, is_valid_name
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
+from warrener.workflows.planning.item_tables import ItemTableReader, list_attributes
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     InputFile,
@@ -49,16 +47,13 @@ from warrener.workflows.planning.map_items import (
     iter_items,
     list_links,
     parse_alternatives,
-    resolve_matrix,
     resolve_values,
 )
+from warrener.workflows.planning.row_names import RowNamer
 from warrener.workflows.planning.tables import (
     ItemTable,
-    TableRow,
     format_values,
     iter_lines,
-    join_tables,
-    read_item_table,
 )
 from warrener.workflows.spec.control_flow import is_variable_name
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
@@ -259,6 +254,9 @@ class _ItemBuilder:
         """Apply a selection by keys, now that all items have one."""
         if self._selector is None or not self._selector.names or self._is_partial:
             return items
+        keys = [item.key for item in items]
+        for name in sorted(self._selector.names.difference(keys)):
+            raise TemplateError(f"there is no item {format_name(name)}{suggest_name(name, keys)}")
         return [item for item in items if self._selector.matches(item.variables, item.outputs, item.key)]
 
     def _report(self, item: MapItem, error: TemplateError) -> None:
@@ -394,7 +392,8 @@ class _ItemBuilder:
 
     def _iter_table_items(self, files: Sequence[tuple[str, str]]) -> Iterator[MapItem]:
         fields = self._fields
-        if (table := self._build_table(files)) is None:
+        reader = ItemTableReader(self._spec, self._inputs, self._outputs, self._keys, self._on_note)
+        if (table := reader.read(files, self._context, is_partial=self._is_partial)) is None:
             yield MapItem("", {})
             return
         self._table = table
@@ -408,42 +407,6 @@ class _ItemBuilder:
             if count > limit:
                 raise _build_error(item, f"there are more than {limit:,} rows; raise max_items if this is intended")
             yield item
-
-    def _build_table(self, files: Sequence[tuple[str, str]]) -> ItemTable | None:
-        """Return the joined sheets and matrix of the task's `for_each`, or None if they are not known yet."""
-        if "table" in self._fields and not files:
-            return None
-        if "matrix" not in self._fields:
-            return self._read_sheets(files, ())
-        try:
-            matrix = resolve_matrix(self._fields, self._context, TemplateOutputBudget(MAX_ITEMS_CHARS))
-        except TemplateError:
-            if self._is_partial:
-                return None
-            raise
-        names = [name for entry in (matrix.axes, *matrix.include, *matrix.exclude) for name in entry]
-        return matrix.to_table(self._read_sheets(files, names) if files else None)
-
-    def _read_sheets(self, files: Sequence[tuple[str, str]], matrix_names: Iterable[str]) -> ItemTable:
-        name = self._fields["as"]
-        templates = {field: value for field, value in self._spec.items() if field != "known"}
-        needed = {*self._keys, *self._fields.get("uses", ()), *_list_attributes(name, templates), *matrix_names} - {
-            name
-        }
-        table = reduce(join_tables, (read_item_table(*file, needed, self._on_note) for file in files))
-        # A column that names only the outputs is a label, even if an upload has the same name.
-        labels = {name for path in self._outputs for name in path.names}
-        labels.difference_update(name for path in self._inputs for name in path.names)
-        attachments = _Attachments(self._fields.get("attachments", ()))
-
-        def resolve(row: TableRow) -> TableRow:
-            cells = {
-                column: cell if column in labels else attachments.resolve(cell, row.origin)
-                for column, cell in row.cells.items()
-            }
-            return TableRow(cells, row.origin)
-
-        return table._replace(rows=map(resolve, table.rows))
 
     def _check_columns(self, first: MapItem) -> None:
         sources = self._sources.values()
@@ -842,72 +805,20 @@ class _ItemBuilder:
     def _find_output_attribute(self, item: MapItem) -> tuple[str, str] | None:
         """Return the names in a template of the outputs such as `item.rate`, if that column is also a variable."""
         for row in self._keys:
-            for name in sorted(_list_attributes(row, self._fields["outputs"]) & item.variables.keys()):
+            for name in sorted(list_attributes(row, self._fields["outputs"]) & item.variables.keys()):
                 return row, name
         return None
 
     def _name_items(self, items: list[MapItem]) -> Steps[list[MapItem]]:
-        """Name items by the values in their outputs, or else by the first columns that tell them apart."""
+        """Name items by their `key` expression, or else by their values."""
         if "key" in self._fields and not self._is_partial:
             keyed = []
             for item, key in zip(items, iter_custom_keys(self._fields["key"], items, self._context), strict=True):
                 keyed.append(item._replace(key=key))
                 yield
             return keyed
-        for paths in self._list_name_sources(items[0]):
-            named = yield from self._describe_items(items, paths)
-            if not named:  # All of them are skipped.
-                return []
-            if names := choose_names([item.key for item in named], has_old_names=self._has_old_names):
-                return [MapItem(name, *item[1:]) for name, item in zip(names, named, strict=True)]
-        return [item._replace(key=str(n)) for n, item in enumerate(items)]
-
-    def _list_name_sources(self, first: MapItem) -> list[list[ItemPath]]:
-        """Return the groups of templates whose values may name the items, the best one first."""
-
-        def to_paths(names: Iterable[str]) -> list[ItemPath]:
-            return [ItemPath(f"{{{{ {name} }}}}", {}) for name in names]
-
-        if self._has_old_names and "matrix" in self._fields and "table" not in self._fields:
-            return []
-        types = str if self._has_old_names else (str, int, float)
-        columns = [name for name, value in first.variables.items() if isinstance(value, types)]
-        choices = [self._outputs, *map(to_paths, (self._keys, columns[:1], columns[:2], columns[:3]))]
-        matrix = [name for name in self._fields.get("matrix", ()) if name in first.variables]
-        if matrix and "table" in self._fields:
-            choices.insert(2, to_paths(dict.fromkeys((*columns[:1], *matrix))))
-        elif matrix:
-            choices.insert(0, to_paths(matrix))
-        return [paths for paths in choices if any(path.names for path in paths)]
-
-    def _describe_items(self, items: Sequence[MapItem], paths: Sequence[ItemPath]) -> Steps[list[MapItem]]:
-        """Return the items with their values for some templates as their keys.
-
-        `when` may select one of several rows for each output, so a skipped row gives way to another with its outputs.
-        """
-        described: dict[int, MapItem] = {}
-        positions: dict[str, int] = {}
-        for n, item in enumerate(items):
-            values = {label: value for path in paths for label, value in path.list_values(item.variables).items()}
-            key = ",".join(map(str, values.values()))
-            yield
-            if paths is self._outputs:
-                if item.is_skipped and (key in positions or not is_valid_name(key, has_old_names=self._has_old_names)):
-                    continue
-                if key in positions and items[positions[key]].is_skipped:
-                    del described[positions[key]]
-                positions[key] = n
-            described[n] = MapItem(key, *item[1:])
-        return [*described.values()]
-
-
-def _list_attributes(variable: str, value: Json) -> set[str]:
-    """Return the names that a spec looks up in a variable, as in `item.run` and `item['read length']`."""
-    if isinstance(value, str):
-        pattern = rf"""(?<![\w.]){variable}(?:\.(\w++)(?!\()|\[['"]([^'"]++)['"]\])"""
-        return {attribute or key for attribute, key in re.findall(pattern, value)}
-    parts = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else ()
-    return {name for part in parts for name in _list_attributes(variable, part)}
+        namer = RowNamer(self._fields, self._outputs, self._keys, has_old_names=self._has_old_names)
+        return (yield from namer.name_items(items))
 
 
 def _find_aliases(names: Iterable[str], variables: Collection[str]) -> dict[str, str]:
@@ -945,39 +856,6 @@ def _suggest_files(pattern: str) -> str:
 
 
 _MAX_MISTAKES = 10
-_RENAMED_PATTERN = re.compile(r"^\W|[^\w .+()-]")
-"""The characters that the name of an upload cannot have, and that the form replaces."""
-
-
-class _Attachments:
-    """The files that an application's user has uploaded beside a table, by their names."""
-
-    def __init__(self, names: Iterable[str]) -> None:
-        self._names = frozenset(names)
-        self._paths: dict[str, str] = {}
-        """For each name, the path on the user's machine by which the table has first referred to it."""
-
-    def resolve(self, cell: str, origin: str) -> str:
-        """Return the path of the upload with whose name a cell ends, or else the cell. The user may run Windows.
-
-        Raises:
-            TemplateError: If another path has already stood for that upload.
-        """
-        if not self._names:
-            return cell
-        path = posixpath.normpath(unicodedata.normalize("NFC", cell.replace("\\", "/")))
-        name = posixpath.basename(path)
-        if name not in self._names:
-            name = _RENAMED_PATTERN.sub("_", name)
-        if name not in self._names:
-            return cell
-        first = self._paths.setdefault(name, path)
-        if first != path:
-            raise TemplateError(
-                f"{origin}: {path} and {first} have the same name, and only one file can be uploaded under it; "
-                "give each file its own name"
-            )
-        return f"{LAUNCH_FILES_DIR}/{name}"
 
 
 def _check_cell(cell: str, *, is_input: bool) -> str:

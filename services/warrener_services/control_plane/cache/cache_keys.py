@@ -22,7 +22,6 @@ from warrener.model.package_changes import PACKAGES_PART, REVISION_PART
 from warrener.model.task_kinds import TaskKind
 from warrener.sdk.encoding import CODE_ARGUMENT, VALUE, VARIABLES_ARGUMENT, drop_encryption
 from warrener.sdk.values.secret_arguments import SECRET_WORDS, has_secrets, read_words, reveal
-from warrener.sdk.workflow_function.task_fields import restore_words
 from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, identify_item, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
@@ -233,6 +232,8 @@ def _reveal(
     unresolved_spec: Mapping[str, Any], body: Mapping[str, Json], keys: Sequence[str]
 ) -> tuple[Mapping[str, Any], Mapping[str, Json]]:
     """Return both forms of a task's spec with its secret arguments."""
+    from warrener.sdk.workflow_function.task_fields import restore_words
+
     try:
         revealed = reveal(body, keys).body
         if SECRET_WORDS in body and "reads_resources" in unresolved_spec:

@@ -204,3 +204,27 @@ def test_map_whose_items_have_ended_waits_for_the_result_of_its_upstream_map() -
     assert driver.running == ["a[B]", "b[A]"]
     driver.finish()
     assert (driver.state, driver.harness.get_task(driver.run).state) == (RunState.FAILED, "upstream_failed")
+
+
+SWEEP = {
+    "sheet": step("", "c.csv"),
+    "simulate": step("", "runs/<c>/<seed>", for_each={"table": "c.csv", "matrix": {"seed": [1, 2]}}),
+    "scale": step("runs/<c>/<seed>", "scaled/<c>/<seed>"),
+    "mean": step("scaled/<c>/<seed>", "means/<c>.txt"),
+    "plot": step("means/<c>.txt", "figure.png"),
+}
+
+
+@pytest.mark.parametrize(("request_text", "published", "items"), [
+    ("scale[a/b,2]", "scaled/**/*", {"simulate": "a/b,2", "scale": "a/b,2"}),
+    ("mean[a]", "means/*.txt", {"simulate": None, "scale": None, "mean": "a"}),
+    ("means/a/b.txt", "means/a/b.txt", {"simulate": None, "scale": None, "mean": ""}),
+    ("*/a/*", "*/a/*", {"simulate": "", "scale": ""}),
+])  # fmt: skip
+def test_item_of_a_table_that_a_task_writes_can_be_requested(
+    request_text: str, published: str, items: dict[str, str | None]
+) -> None:
+    selected = select_files(WorkflowDefinition.parse({"workflow": "w", "tasks": SWEEP}), {}, [request_text]).definition
+    names = {name: "".join(one["names"]) for name, one in selected["selection"]["items"].items()}
+    assert {name: names.get(name) for name in selected["tasks"] if name != "sheet"} == items
+    assert selected["publish"]["files"] == [published]
