@@ -160,6 +160,19 @@ class DeliveryRecord:
         owners = self._paths[path].owners.values() if path in self._paths else ()
         return max((run for run, _ in owners), key=get_creation_key, default=None)
 
+    def group_by_publisher(self, run: str) -> dict[str, list[str]]:
+        """Return the files of a run and of the others of its workflow, by run, or nothing if it has none left.
+
+        The files of another variant, such as those of other days, are left out. See `Publication.get_owner`.
+        """
+        owners = {owner for one in self._paths.values() for owner, (own, _) in one.owners.items() if own == run}
+        owners |= {f"{owner.rpartition(' ')[0]} " for owner in owners}
+        files: dict[str, list[str]] = {}
+        for path, record in self._paths.items():
+            if record.contents not in ([], [_DIRECTORY]) and not owners.isdisjoint(record.owners):
+                files.setdefault(self.get_publisher(path) or "", []).append(path)
+        return files
+
     def is_being_replaced(self, found: Entry) -> bool:
         """Return whether Warrener has written what was found, and `begin` has recorded its successor."""
         return self.has_written(found) and self._paths[found.path].contents[-1] != describe_content(found)

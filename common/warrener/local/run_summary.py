@@ -115,6 +115,7 @@ class RunSummary:
         leftover_count: The number of all such files.
         pilots: The pilot jobs that ran its tasks.
         results_host: The SSH host that has the published files, or an empty string.
+        results_dir: The absolute path or URL of their directory, or an empty string.
     """
 
     run: RunDetailView
@@ -126,6 +127,7 @@ class RunSummary:
     leftover_count: int = 0
     pilots: Sequence[PilotView] = ()
     results_host: str = ""
+    results_dir: str = ""
 
     @property
     def has_succeeded(self) -> bool:
@@ -205,6 +207,7 @@ def summarize_run(
         leftover_count=published.leftover_count if published else 0,
         pilots=client.explain_run(detail.id, max_tasks=0).pilots if may_have_pilots else (),
         results_host=published.host if published else "",
+        results_dir=published.directory if published else "",
     )
 
 

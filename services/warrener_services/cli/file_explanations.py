@@ -15,24 +15,27 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from pydantic import BaseModel
+from pydantic import Field
 
 from warrener.api.run_files import FileOriginView
 from warrener.api.runs import DryRunView, RunView
+from warrener.api.workflows import WorkflowDetailView
 from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError, WarrenerError
 from warrener.files.delivery import find_publisher
 from warrener.local.run_summary import format_command_lines, read_command
 from warrener.model.ids import get_creation_key
 from warrener.model.task_queues import LOCAL_TARGET
+from warrener.workflows.loader import load_workflow
 from warrener_services.cli.input_parsing import read_workflow
+from warrener_services.cli.result_params import ResultParams, describe_params
 
 _RUN_DIRECTORY_PATTERN = re.compile(r"/runs/(?:[^/]+/)??([0-9a-z]{16})/(.+)")
 _MAX_SEARCHED_RUNS = 20
 _MAX_LISTED_INPUTS = 20
 
 
-class FileExplanation(BaseModel):
+class FileExplanation(ResultParams):
     """The origin and the state of a file.
 
     Attributes:
@@ -55,8 +58,8 @@ class FileExplanation(BaseModel):
     command: list[str]
     inputs: dict[str, str | None]
     is_edited: bool
-    changes: list[str] = []
-    unchecked: list[str] = []
+    changes: list[str] = Field(default=[])
+    unchecked: list[str] = Field(default=[])
 
     def format_lines(self) -> Iterator[str]:
         cached = f" (cached from run {self.cached_from})" if self.cached_from else ""
@@ -71,12 +74,14 @@ class FileExplanation(BaseModel):
             yield f"  {path} (from {task})" if task else f"  {path}"
         if len(self.inputs) > _MAX_LISTED_INPUTS:
             yield f"  … and {len(self.inputs) - _MAX_LISTED_INPUTS:,} more; --json lists all"
+        yield from self.format_param_lines()
         if self.is_edited:
             yield "It has been edited or deleted since."
         yield from (f"It is out of date: {change}." for change in self.changes)
         yield from (f"Not checked: {reason}." for reason in self.unchecked)
         if not (self.is_edited or self.changes):
-            yield "No other change was found." if self.unchecked else "It is up to date."
+            scope = " for the parameters of its run" if self.changed_params else ""
+            yield "No other change was found." if self.unchecked else f"It is up to date{scope}."
 
 
 def explain_file(client: Client, name: str) -> FileExplanation:
@@ -112,12 +117,18 @@ def explain_file(client: Client, name: str) -> FileExplanation:
         is_edited=bool(place or file.exists()) and _hash_file(file) != origin.digest,
     )  # fmt: skip
     try:
+        stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id, large_definition=True)
+        workflow_file = _find_workflow_file(client, stored)
+        directory = file.parents[len(Path(path).parts) - 1] if published else None
+        _add_params(client, stored, workflow_file, directory, found)
         if changes := client.check_inputs(run.id, origin.lineage):
             found.changes.append(changes)
         elif place and (newest := _find_newest(client, path, run)) and newest[1].digest != origin.digest:
             found.changes.append(f"the later run {newest[0].id} has made another version")
+        elif workflow_file is None:
+            found.unchecked.append("edits to the workflow itself, which `warrener run --dry-run` shows")
         else:
-            _check_workflow(client, run, found)
+            _check_workflow(client, run, stored, workflow_file, found)
     except WarrenerError as error:
         found.unchecked.append(str(error))
     return found
@@ -161,26 +172,50 @@ def _hash_file(path: Path) -> str | None:
     return None
 
 
-def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> None:
-    """Add what a dry run of the workflow's current YAML file says about the task, with the parameters of its run."""
-    stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id, large_definition=True)
+def _find_workflow_file(client: Client, stored: WorkflowDetailView) -> Path | None:
+    """Return the YAML file of a workflow, if its directory is on this host and has exactly one."""
     definition = stored.definition or {}
     is_own = client._connection.is_local  # noqa: SLF001
-    header = re.compile(rf"""^workflow: *["']?{re.escape(run.workflow)}["']?\s""", re.MULTILINE)
+    header = re.compile(rf"""^workflow: *["']?{re.escape(stored.name)}["']?\s""", re.MULTILINE)
     candidates = Path(definition["directory"]).glob("*.y*ml") if is_own and definition.get("directory") else ()
     files = [path for path in candidates if path.is_file() and header.search(path.read_text(errors="replace"))]
-    if len(files) != 1:
-        found.unchecked.append("edits to the workflow itself, which `warrener run --dry-run` shows")
-        return
+    return files[0] if len(files) == 1 else None
+
+
+def _add_params(
+    client: Client, stored: WorkflowDetailView, file: Path | None, directory: Path | None, found: FileExplanation
+) -> None:
+    """Compare the parameters of a file's run with the defaults in the workflow's `file`, and with the other results."""
+    current = None
+    with suppress(WarrenerError):  # The defaults of the run stand for those of a file that has become invalid.
+        current = load_workflow(file).definition if file else None
+    params = describe_params(
+        client,
+        client.get_status(found.run, max_tasks=0),
+        fields=stored.definition,
+        current=current,
+        directory=directory,
+        path=found.path,
+        workflow_file=os.path.relpath(file) if file else "FILE",
+    )
+    found.changed_params = params.changed_params
+    found.mixture = params.mixture
+
+
+def _check_workflow(
+    client: Client, run: RunView, stored: WorkflowDetailView, file: Path, found: FileExplanation
+) -> None:
+    """Add what a dry run of the workflow's current YAML file says about the task, with the parameters of its run."""
+    definition = stored.definition or {}
     pairs = [f"{param.name}={param.value}" for param in stored.params if param.value is not None]
-    workflow = read_workflow(str(files[0]), None, definition.get("values_for"), pairs, (), is_remote=bool(run.target))
+    workflow = read_workflow(str(file), None, definition.get("values_for"), pairs, (), is_remote=bool(run.target))
     current = client.upload_workflow(workflow, project=run.project, target=run.target or LOCAL_TARGET)
     options: dict[str, Any] = {
         "project": run.project,
         "target": run.target or LOCAL_TARGET,
         "logical_time": run.logical_time,
     }
-    _add_prediction(client.dry_run(current, workflow.params, **options), files[0].name, found)
+    _add_prediction(client.dry_run(current, workflow.params, **options), file.name, found)
 
 
 def _add_prediction(dry_run: DryRunView, workflow_file: str, found: FileExplanation) -> None:

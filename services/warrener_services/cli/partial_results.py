@@ -73,6 +73,7 @@ class PartialResults:
             warnings=[*(f"{PUBLISH_TASK_NAME}: {text}" for text in result.list_warnings()), *self._summary.warnings],
             leftovers=leftovers,
             leftover_count=len(leftovers),
+            results_dir=result.destination,
         )
 
     def _is_delivered(self, entry: Entry, files: RunFiles) -> bool:

@@ -220,7 +220,9 @@ def run(
         from warrener_services.cli.touch import run_touch
 
         raise typer.Exit(run_touch(workflow, options, as_json=as_json, quiet=quiet))
-    raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial))
+    raise typer.Exit(
+        _run_to_end(file, workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial)
+    )
 
 
 def _check_combinations(given: Mapping[str, object]) -> None:
@@ -320,7 +322,7 @@ def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[s
 
 
 def _run_to_end(
-    workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool, publish_partial: bool
+    file: str, workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool, publish_partial: bool
 ) -> int:
     """Run a workflow and return the exit code. Typer turns a `KeyboardInterrupt` into the exit code 130."""
     from warrener.local.runner import run_to_end
@@ -343,6 +345,8 @@ def _run_to_end(
             state_dir=done.connection.state_dir,
             retry_hint=hint + _format_retry_hint(workflow, summary),
             ui_hint=done.ui_hint,
+            fields=workflow.definition.definition,
+            workflow_file=file,
         )
 
 

@@ -8,7 +8,7 @@ import reprlib
 import signal
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -63,6 +63,7 @@ from warrener_services.cli.formatting.terminal import (
 )
 from warrener_services.cli.latest_link import set_link
 from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.result_params import ResultParams, describe_params
 
 EXIT_RUN_FAILED = 1
 EXIT_INTERRUPTED = 130
@@ -272,6 +273,8 @@ def print_summary(
     state_dir: Path | None = None,
     retry_hint: str = "",
     ui_hint: str = "",
+    fields: Mapping[str, Json] | None = None,
+    workflow_file: str = "FILE",
 ) -> int:
     """Print the result of a finished run, and return the exit code for it.
 
@@ -282,11 +285,14 @@ def print_summary(
         state_dir: The state directory of a server on this machine. The default is the current project's.
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
         ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
+        fields: The run's definition, if the caller has it.
+        workflow_file: The file that the user has run.
     """
     run = summary.run
     failure = summary.failure
     directory = _get_run_directory(client, summary.run, state_dir)
     shown_path = _link_latest(client, run, directory.path)
+    params = _read_params(client, summary, fields, workflow_file)
     if as_json:
         failed = failure and {"run": failure.run, "task": failure.task.name, "log_tail": failure.log_tail}
         print_json(
@@ -294,6 +300,7 @@ def print_summary(
             | {"outputs": _get_outputs(client, run), "summary": summary.counts, "published": summary.published}
             | {"directory": directory.path, "failure": failed}
             | {"warnings": summary.warnings, "leftovers": summary.leftovers}
+            | params.model_dump(mode="json")
         )
         return 0 if summary.has_succeeded else EXIT_RUN_FAILED
     if failure is not None:
@@ -312,12 +319,7 @@ def print_summary(
         print_line(f"Task {warning}")
     if summary.warnings[_MAX_LISTED:]:
         print_line(f"… and {len(summary.warnings) - _MAX_LISTED:,} more warnings; see `warrener tasks list {run.id}`")
-    if summary.published:
-        label = f"Results on {summary.results_host}" if summary.results_host else "Results"
-        main_results = select_main_results(summary.published, _MAX_LISTED)
-        print_line(f"{label}: {_format_paths(main_results, len(summary.published))}")
-    if summary.leftovers:
-        print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
+    _print_results(summary, params)
     _print_run_directory(run, directory.model_copy(update={"path": shown_path}))
     if ui_hint:
         print_line(ui_hint)
@@ -326,6 +328,26 @@ def print_summary(
     print_line(f"To see all tasks: warrener status {run.id}")
     print_line(retry_hint or _format_retry_hint(run))
     return EXIT_RUN_FAILED
+
+
+def _read_params(client: Client, summary: RunSummary, fields: Mapping[str, Json] | None, file: str) -> ResultParams:
+    is_here = summary.results_dir and not (summary.results_host or is_url(summary.results_dir))
+    directory = Path(summary.results_dir) if is_here else None
+    try:
+        return describe_params(client, summary.run, fields=fields, directory=directory, workflow_file=file)
+    except WarrenerError:  # The user of an application may not read its definition.
+        return ResultParams()
+
+
+def _print_results(summary: RunSummary, params: ResultParams) -> None:
+    if summary.published:
+        label = f"Results on {summary.results_host}" if summary.results_host else "Results"
+        main_results = select_main_results(summary.published, _MAX_LISTED)
+        print_line(f"{label}: {_format_paths(main_results, len(summary.published))}")
+    if summary.leftovers:
+        print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
+    for line in params.format_param_lines():
+        print_line(line)
 
 
 def _print_failed_tasks(summary: RunSummary) -> None:
