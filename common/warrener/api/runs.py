@@ -569,6 +569,11 @@ class DryRunTaskView(ResponseModel):
         description="The upstream task whose new result is the only reason. "
         "If that result turns out to be the same as before, this task is cached after all.",
     )
+    may_be_cached: bool = Field(
+        default=False,
+        description="Whether the action `run` or `fail` applies only if the result of `depends_on` changes. "
+        "Commands show such a job as `may run`.",
+    )
     output: Json = Field(default=None, description="The result of a Python workflow's call, if it is cached.")
     assumed_tables: ResponseList[LongString] = Field(
         default=[], description="The paths of those `assumed_tables` of the dry run that are written upstream of it."

@@ -83,9 +83,33 @@ def test_dry_run_names_the_jobs_behind_written_files(tmp_path: Path, parts: str,
 
     predicted = terminal.check_output("run", "w.yaml", "--dry-run")
 
-    assert "count[b]  will run: depends on cut, which will run" in predicted
-    assert "4 to run, 0 cached\nThis assumes that cut writes the same parts/*.txt as in its last run." in predicted
+    assert "count[b]  may run: depends on cut, which will run" in predicted
+    assert "1 to run, 3 may run, 0 cached\nThis assumes that cut writes the same parts/*.txt as in" in predicted
     assert "4 ran" in terminal.check_output("run", "w.yaml")
+
+
+def test_jobs_after_a_program_that_may_come_out_the_same_may_run(tmp_path: Path) -> None:
+    simulate = {"for_each": [*range(6)], "when": "item < 2", "inputs": "model", "outputs": "out/{{ item }}/"}
+    tasks = {
+        "build": {"inputs": "model.c", "outputs": "model", "shell": "grep -v // model.c > model"},
+        "simulate": simulate | {"shell": "mkdir -p {{ outputs }}; cp model {{ outputs }}"},
+    }
+    (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "publish": ["out/"], "tasks": tasks}))
+    (tmp_path / "model.c").write_text("code\n")
+    terminal = Terminal.create(tmp_path)
+    with terminal.run_up():
+        terminal.check_output("run", "w.yaml")
+        (tmp_path / "model.c").write_text("code\n// comment\n")
+        assert terminal.check_output("run", "w.yaml", "--dry-run").splitlines() == [
+            "build        will run: model.c changed",
+            "simulate[0]  may run: depends on build, which will run",
+            "simulate[1]  may run: depends on build, which will run",
+            "simulate     4 items will be skipped, such as simulate[2]: its `when` condition is false: item < 2",
+            "1 to run, 2 may run, 0 cached, 4 skipped",
+            "Earlier results that may be replaced, or removed if a job no longer makes them: "
+            "results/out/0/model, results/out/1/model",
+        ]
+        assert "1 ran, 2 cached" in terminal.check_output("run", "w.yaml")
 
 
 @pytest.mark.parametrize("workdir", ["private", "project"])

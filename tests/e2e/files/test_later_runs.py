@@ -52,7 +52,7 @@ def test_run_replaces_only_what_its_own_jobs_produce(tmp_path: Path, terminal: T
     (tmp_path / "data/a.txt").write_text("12")
     dry_run = terminal.check_output("run", "w.yaml", "--dry-run")
     assert re.search(r"will stay.*: results/parts/b/12.txt, results/parts/b/34.txt", dry_run)
-    assert "unless they are made again: results/parts/a/12.txt, results/parts/a/34.txt" in dry_run
+    assert "no longer makes them: results/parts/a/12.txt, results/parts/a/34.txt" in dry_run
     result = terminal.run("run", "w.yaml")
     assert "no longer a result: parts/a/34.txt" in result.stdout + result.stderr
     assert "Not from this run: results/parts/b/12.txt" in result.stdout + result.stderr

@@ -165,9 +165,9 @@ def test_dry_run_goes_as_far_as_results_are_known_and_skips_finally(terminal: Te
     assert terminal.check_output("run", "flows.py:files", "-n").splitlines() == [
         "tr[b]         will run: b changed",
         "step          will run: not cacheable: a function is cached only if it has `cache`",
-        "cat[all.out]  will run: depends on tr[b], which will run",
+        "cat[all.out]  may run: depends on tr[b], which will run",
         "step-2        will run: not cacheable: a function is cached only if it has `cache`",
-        "4 to run, 2 cached",
+        "3 to run, 1 may run, 2 cached",
         "The rest of the workflow is not known yet: flows.py:49: it reads all.out",
     ]
 

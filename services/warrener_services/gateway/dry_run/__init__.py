@@ -12,6 +12,7 @@ map_items.py       the items of a map
 assumed_tables.py  the tables that tasks would write again, which are assumed to stay the same
 rendering.py       a task's spec
 cache_lookups.py   whether a task would use a cached result
+dependents.py      whether a job after a task that runs will run, or only may
 recreation.py      the cached tasks that would run again for their temporary outputs
 touch.py           whether `--touch` accepts a job's outputs
 job_starts.py      what the jobs get copied, or why they could not start

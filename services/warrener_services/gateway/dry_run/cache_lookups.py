@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, count
 from typing import Any, NamedTuple
 
 from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import TaskFailedError
+from warrener.files.patterns import PathPatterns
 from warrener.formats.json_utils import Json
 from warrener.messages.file_requests import (
     DigestQuery,
@@ -21,6 +22,7 @@ from warrener.model.task_states import NO_RESULT_REASON
 from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.planning.unresolved_spec import TaskResults, may_read_tasks
+from warrener.workflows.spec.job_files import list_paths
 from warrener_services.control_plane.cache.cache_keys import (
     PickleScope,
     WorkKey,
@@ -48,6 +50,7 @@ from warrener_services.control_plane.db.rows.results import ResultCacheEntryRow
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.gateway.dry_run.conditions import Startable
 from warrener_services.gateway.dry_run.context import DryRunContext
+from warrener_services.gateway.dry_run.dependents import Dependent, check_dependents, omit_inputs
 from warrener_services.gateway.dry_run.outcomes import Outcomes
 from warrener_services.gateway.dry_run.paths import list_read_paths
 from warrener_services.gateway.dry_run.predictions import (
@@ -99,6 +102,7 @@ class CachePredictor:
         self._layer_numbers = count()
         """Numbers the layers. Map items have no task numbers yet."""
         self._lookups: list[_Lookup] = []
+        self._dependents: list[Dependent] = []
 
     async def reuse_traced(self, task: TaskPlan, items: Sequence[Startable]) -> dict[int | None, Prediction]:
         """Return a prediction for each of some jobs that reuses a result whose trace holds, by its index."""
@@ -202,17 +206,54 @@ class CachePredictor:
                 lambda tx: tx.events.get_latest_result(task_id)
             ):
                 return Prediction(name, "run", NO_RESULT_REASON)
-            return predict_dependent(name, blocker)
+            own = predict_dependent(name, blocker)
+            if own.action != "run" or "touch" in spec:
+                return own
+            if not blockers and not isinstance(body, Prediction):
+                self._add_dependent(_Lookup(own, task, spec, body, results, _list_tickets(after), []), index)
+            elif not task.policy.is_dynamic and (certain := next(filter(_is_certain, blockers), None)):
+                own = Prediction(name, "run", f"{certain.name} runs again")  # That changes the key by itself.
+            return own
         assert not isinstance(body, Prediction)
         own = Prediction(name, "unknown")
         self._lookups.append(_Lookup(own, task, spec, body, results, _list_tickets(after), found))
         return own
+
+    def _add_dependent(self, job: _Lookup, index: int | None) -> None:
+        """Let `finish_lookups` check whether a job runs even if its upstream tasks write the same as before."""
+        if self._has_optional_outputs and "gather" in job.spec:
+            return  # Its list of inputs is only assumed.
+        key = self._compute_key(job, InputDigests(n=0))
+        if isinstance(key, Prediction):
+            return
+        planned = self._upstream.list_planned(job.task, list_read_paths(job.task.kind, job.body))
+        layers = self._upstream.list_layers(job.task, index, ())
+        assert not isinstance(layers, Prediction)
+        query = None
+        expected = []
+        if key.has_inputs and ANY_FILE not in planned:
+            is_fast = job.spec["data"]["cache"]["inputs"] == "fast"
+            others = omit_inputs(job.body, planned)
+            query = DigestQuery(n=len(self._dependents), job=others, layers=layers, is_fast=is_fast)
+            if index is None and not self._has_optional_outputs:  # An item gets only some of the planned files.
+                inputs = PathPatterns(job.body.get("inputs", ()))
+                expected = [path for path in planned if "*" not in path and path in inputs]
+        queue = job.task.scheduling_key.task_queue
+        self._dependents.append(Dependent(job.prediction, key, queue, query, planned, expected))
+
+    @cached_property
+    def _has_optional_outputs(self) -> bool:
+        """Whether a job of the run may leave out a file other than its log."""
+        specs = (task.spec for task in self._dry_run.definition.task_templates)
+        return any({*spec.get("optional", ())}.difference(list_paths(spec.get("log"))) for spec in specs)
 
     async def finish_lookups(self) -> None:
         """Fill in the predictions that `start_lookup` has left open."""
         lookups, self._lookups = self._lookups, []
         for queue in dict.fromkeys(lookup.task.scheduling_key.task_queue for lookup in lookups):
             await self._look_up([lookup for lookup in lookups if lookup.task.scheduling_key.task_queue == queue], queue)
+        dependents, self._dependents = self._dependents, []
+        await check_dependents(self._dry_run, dependents)
 
     async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
         """Fill in the predictions for some cached tasks of one queue."""
@@ -315,6 +356,10 @@ class CachePredictor:
                 return Prediction(name, "run", reason)
             case _:
                 return Prediction(name, "run", explain_miss(key, inputs, tx.events.get_latest_result(key.task_id)))
+
+
+def _is_certain(prediction: Prediction) -> bool:
+    return prediction.action == "run" and prediction.depends_on is None
 
 
 def _list_tickets(after: Mapping[str, Sequence[Prediction]]) -> dict[str, list[str]]:

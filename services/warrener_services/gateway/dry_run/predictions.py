@@ -38,7 +38,7 @@ class Prediction:
         producers: The tasks and items whose temporary outputs it may read.
         n: The number of its task.
         job: The spec of a job that would start, as far as it can be rendered.
-        may_be_cached: Whether it would fail only if the new result of `depends_on` differs from the last one.
+        may_be_cached: Whether it would run or fail only if the new result of `depends_on` differs from the last one.
         stops_run: See `stops.py`.
     """
 
@@ -108,7 +108,8 @@ def is_uncertain(prediction: Prediction) -> bool:
 def predict_dependent(name: str, upstream: Prediction) -> Prediction:
     """Return the prediction for a cached task whose key depends on a task that is not cached."""
     if not is_uncertain(upstream):
-        return Prediction(name, "run", f"depends on {upstream.name}, which will run", upstream.name)
+        verb = "may" if upstream.depends_on else "will"
+        return Prediction(name, "run", f"depends on {upstream.name}, which {verb} run", upstream.name)
     return Prediction(name, "unknown", f"depends on {upstream.name}")
 
 

@@ -62,6 +62,9 @@ async def predict_run(
         predictor = _RunPredictor(dry_run, has_results=bool(has_results), assumes_tables=False)
         copied_bytes = await predictor.predict()
     has_calls = any(task.policy.is_dynamic for task in plan.tasks)
+    for one in predictor.listed:
+        if one.action == "run":
+            one.may_be_cached = one.depends_on is not None
     tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]

@@ -27,7 +27,7 @@ def predict_recreation(reader: Prediction) -> None:
         for producer in reader.producers:
             is_read = not reader.reads or any(may_overlap(a, b) for a in producer.missing for b in reader.reads)
             if is_read and _get_certainty(producer) < _get_certainty(reader):
-                verb = "needs" if reader.action == "run" else "may need"
+                verb = "needs" if reader.action == "run" and not reader.depends_on else "may need"
                 producer.action = reader.action
                 producer.depends_on = reader.depends_on
                 producer.reason = f"{reader.name} {verb} its temporary output"

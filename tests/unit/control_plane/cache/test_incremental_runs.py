@@ -69,8 +69,8 @@ def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> No
     assert {name: task.reason for name, task in harness.dry_run(PIPELINE).items() if task.action != "cached"} == {
         "align[B]": "data/B changed",
         "sort[B]": "depends on align[B], which will run",
-        "call": "depends on sort[B], which will run",
-        "plot": "depends on call, which will run",
+        "call": "depends on sort[B], which may run",
+        "plot": "depends on call, which may run",
     }
     assert harness.run(PIPELINE) == {
         "align[B]": "data/B changed",
@@ -82,6 +82,47 @@ def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> No
     assert (status.cached, status.tasks[1].items.cached) == (3, 1)
     harness.write("plot.py", "2")
     assert harness.run(PIPELINE) == {"plot": "plot.py changed"}
+
+
+def list_verdicts(harness: CacheHarness, tasks: Any) -> dict[str, str]:
+    """Return `may` for each job of a dry run that may run, and the reason of each that will."""
+    predicted = harness.dry_run(tasks).values()
+    return {task.name: "may" if task.may_be_cached else task.reason for task in predicted if task.action == "run"}
+
+
+def test_job_after_a_running_one_is_certain_only_with_a_change_of_its_own(harness: CacheHarness) -> None:
+    harness.run(PIPELINE)
+    harness.write("genome", "2")
+    possible = dict.fromkeys(["align[A]", "align[B]", "sort[A]", "sort[B]", "call", "plot"], "may")
+    assert list_verdicts(harness, PIPELINE) == {"index": "genome changed", **possible}
+    harness.write("data/B", "2")
+    harness.write("plot.py", "2")
+    assert list_verdicts(harness, PIPELINE | {"call": PIPELINE["call"] | {"argv": ["other"]}}) == {
+        **possible,
+        "index": "genome changed",
+        "align[B]": "data/B changed",
+        "call": "the command changed",
+        "plot": "plot.py changed",
+    }
+
+
+def test_job_that_gets_a_new_input_is_certain_to_run(harness: CacheHarness) -> None:
+    harness.run(PIPELINE)
+    harness.write("data/C", "1")
+    assert list_verdicts(harness, PIPELINE | {"align": PIPELINE["align"] | {"for_each": ["A", "B", "C"]}}) == {
+        "align[C]": NEW,
+        "sort[C]": NEW,
+        "call": "sorted/C was added",
+        "plot": "may",
+    }
+
+
+def test_job_may_use_an_older_result_than_its_last(harness: CacheHarness) -> None:
+    first = {"a": step("a", inputs=["genome"]), "b": step("b", inputs=["a"])}
+    harness.run(first)
+    harness.run(first | {"b": step("b", inputs=["a"], argv=["other"])})
+    harness.write("genome", "2")
+    assert list_verdicts(harness, first) == {"a": "genome changed", "b": "may"}
 
 
 @pytest.mark.sampled
@@ -438,7 +479,10 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
                 action = "cached" if view.cache_hit else "skip" if view.state == "skipped" else "run"
                 if predicted[name].depends_on is None:
                     assert predicted[name].action == action
-                    assert view.cache_miss in (None, predicted[name].reason)
+                    # A run also names the upstream files that have changed, and names only three changes.
+                    reason = predicted[name].reason.replace("runs again", "ran again")
+                    actual = view.cache_miss or reason
+                    assert reason.split(", ")[0] in actual or actual.endswith(" more")
                 else:
                     assert predicted[predicted[name].depends_on].action == "run"
         incremental = harness.get_output_path("plot").read_text()
