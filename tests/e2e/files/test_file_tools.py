@@ -139,13 +139,14 @@ def test_outputs_below_the_destination_keep_their_paths(terminal: Terminal) -> N
 @pytest.mark.slow
 def test_why_follows_only_the_tasks_behind_a_file(terminal: Terminal) -> None:
     def get_verdict(path: str) -> str:
-        return terminal.check_output("why", path).partition("(from align[")[2].partition("\n")[2]
+        params = "Parameters: api_token=*** (default: ***), lines=3 (default: 5)\n"
+        return terminal.check_output("why", path).partition(params)[2]
 
     write(terminal, {"data/B.txt": "b\n"})
     terminal.check_output("run", "w.yaml", "-p", "lines=3", "-p", "api_token=other-one")
     write(terminal, {"data/B.txt": "bad\n"})
     for prefix in ("results/", "", ".warrener/latest/"):
-        assert get_verdict(f"{prefix}vcf/A.vcf") == "It is up to date.\n"
+        assert get_verdict(f"{prefix}vcf/A.vcf") == "It is up to date for the parameters of its run.\n"
     assert get_verdict("results/vcf/B.vcf") == "It is out of date: data/B.txt changed (read by align[B]).\n"
     write(terminal, {"results/vcf/A.vcf": "mine"})
     assert get_verdict("results/vcf/A.vcf") == "It has been edited or deleted since.\n"
