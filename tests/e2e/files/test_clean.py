@@ -75,7 +75,7 @@ def test_only_the_latest_and_the_latest_successful_run_keep_their_files(project:
     run(project, "3")
     assert len(project.read_lines("executed")) == 4
     project.run("sh", "-c", "echo 1 >in.txt")
-    assert "2 to run, 0 cached" in project.run("warrener", "run", "w.yaml", "--dry-run")
+    assert "1 to run, 1 may run, 0 cached" in project.run("warrener", "run", "w.yaml", "--dry-run")
     project.run("warrener", "rerun", old, "--from", "b", "--watch")
     project.run("warrener", "runs", "download", "last", "b.txt")
     assert project.read_lines("b.txt") == ["ba1"]

@@ -106,8 +106,10 @@ def test_jobs_after_a_program_that_may_come_out_the_same_may_run(tmp_path: Path)
             "simulate[1]  may run: depends on build, which will run",
             "simulate     4 items will be skipped, such as simulate[2]: its `when` condition is false: item < 2",
             "1 to run, 2 may run, 0 cached, 4 skipped",
-            "Earlier results that may be replaced, or removed if a job no longer makes them: "
-            "results/out/0/model, results/out/1/model",
+            (
+                "Earlier results that may be replaced, or removed if a job no longer makes them: "
+                "results/out/0/model, results/out/1/model"
+            ),
         ]
         assert "1 ran, 2 cached" in terminal.check_output("run", "w.yaml")
 

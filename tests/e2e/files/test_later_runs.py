@@ -145,7 +145,7 @@ def test_dry_run_foresees_both_stops_in_the_project(tmp_path: Path, terminal: Te
         result = terminal.run("run", "w.yaml", *options)
         assert "add `old_outputs: replace`" in result.stdout + result.stderr
     write_workflow(tmp_path, tasks, defaults={"workdir": "project", "old_outputs": "replace"})
-    assert "2 to run, 1 cached" in terminal.check_output("run", "w.yaml", "--dry-run")
+    assert "1 to run, 1 may run, 1 cached" in terminal.check_output("run", "w.yaml", "--dry-run")
     terminal.check_output("run", "w.yaml")
     (tmp_path / "b.in").unlink()
     for options in (["--dry-run"], []):
