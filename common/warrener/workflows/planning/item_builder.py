@@ -172,7 +172,8 @@ def _list_known(row: _Row, names: Iterable[str]) -> tuple[str, ...]:
 
 
 def _get_key(variables: Mapping[str, Json], names: Iterable[str]) -> tuple[str, ...]:
-    return tuple(value if isinstance(value, str) else dump_json(value) for value in map(variables.get, names))
+    values = map(variables.get, names)
+    return tuple(str(value) if type(value) in (str, int, float) else dump_json(value) for value in values)
 
 
 def _build_error(row: _Row | MapItem, message: str) -> TemplateError:

@@ -54,6 +54,8 @@ class ItemPath:
         self.names = list_variables(text)
         self._context = context
         self._template = compile_template(text)
+        self._known: dict[tuple[int, str], Json] = {}
+        """The results of the templates that use one number. A matrix repeats each of its numbers many times."""
         self._pieces = [p if isinstance(p, str) else Template.from_expression(p) for p in self._template.pieces]
         for n, piece in enumerate(self._pieces):
             if isinstance(piece, Template) and not piece.references.names:
@@ -81,6 +83,15 @@ class ItemPath:
         node = piece.pieces[0]
         if isinstance(node, nodes.Name) and isinstance(value := variables.get(node.name), str):
             return "*" if value == UNKNOWN else value
+        values = [*map(variables.get, piece.references.names)]
+        if len(values) != 1 or not isinstance(values[0], (int, float)):
+            return self._render_piece(piece, variables)
+        key = (id(piece), repr(values[0]))
+        if key not in self._known:
+            self._known[key] = self._render_piece(piece, variables)
+        return self._known[key]
+
+    def _render_piece(self, piece: Template, variables: Mapping[str, Json]) -> Json:
         if any(variables.get(name) == UNKNOWN for name in piece.references.names):
             return "*"
         budget = TemplateOutputBudget()

@@ -27,7 +27,7 @@ MAX_VALUE_DEPTH = 64
 _VALUES_PER_POLL = 1_000
 _MAX_NUMBER_LENGTH = 40
 _MAX_ROUND_DIGITS = 15
-_MAX_RANGE_LENGTH = 1_000_000
+MAX_RANGE_LENGTH = 1_000_000
 RANGE_FILTER = "range()"
 """The compiler turns a call of `range` into a filter with this name, which no template can spell."""
 
@@ -161,6 +161,8 @@ def to_text(value: Json, budget: TemplateOutputBudget) -> str:
     """
     if isinstance(value, str):
         return value
+    if type(value) is int:
+        return budget.consume_text(str(value))
     if isinstance(value, FileList):
         paths = [to_text(path, budget) for path in value]
         if len(paths) > 1 and (ambiguous := next((path for path in paths if len(path.split()) != 1), None)):
@@ -362,8 +364,8 @@ def _filter_range(budget: TemplateOutputBudget, bounds: Sequence[Json]) -> list[
             advice = "add | int" if isinstance(bound, str) else "list the values, or divide them, as in {{ step / 10 }}"
             raise TemplateError(f"range needs whole numbers, not {describe_value(bound)}; {advice}")
     numbers = range(*bounds)
-    if numbers[_MAX_RANGE_LENGTH:]:
-        raise TemplateError(f"a range can have at most {_MAX_RANGE_LENGTH:,} numbers")
+    if numbers[MAX_RANGE_LENGTH:]:
+        raise TemplateError(f"a range can have at most {MAX_RANGE_LENGTH:,} numbers")
     budget.consume(len(numbers) * len(str(numbers.stop)))
     return [*numbers]
 

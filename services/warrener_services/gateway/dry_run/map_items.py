@@ -13,7 +13,7 @@ from warrener.messages.files import Layer
 from warrener.messages.run_files import (
     ListItems,
 )
-from warrener.workflows.planning.item_builder import build_items, finish
+from warrener.workflows.planning.item_builder import build_items
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     ListingPage,
@@ -73,10 +73,14 @@ class ItemLister:
         steps = build_items(task.spec, context, linked, listed=listed)
 
         def build() -> list[MapItem]:
-            with CpuTimeLimit(self._dry_run.gateway.cpu_clock, MAX_LONG_STEP_S):
-                items = finish(steps)
-                deque(chunk_built_items(items), maxlen=0)  # Check their size, as a scheduler will.
-                return items
+            try:
+                while True:  # As in a scheduler, the limit is for each step, so that a long list does not exceed it.
+                    with CpuTimeLimit(self._dry_run.gateway.cpu_clock, MAX_LONG_STEP_S):
+                        next(steps)
+            except StopIteration as stop:
+                items: list[MapItem] = stop.value
+            deque(chunk_built_items(items), maxlen=0)  # Check their size, as a scheduler will.
+            return items
 
         return await asyncio.to_thread(build)
 
