@@ -9,6 +9,7 @@ tables.py                   joins the tables of a map, and splits its lists into
 matrix.py                   turns a matrix into a table
 item_tables.py              builds the table of a map from its sheets and its matrix
 item_names.py               says which values can name an item
+value_checks.py             finds values of items that would silently give a wrong result
 row_names.py                chooses those values for the rows of a table
 unquoted_values.py          finds the values that need no quotes in a script
 rendered_files.py           checks the files that a job renders from `templates`

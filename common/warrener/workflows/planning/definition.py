@@ -48,6 +48,7 @@ from warrener.workflows.planning.graph import (
     compute_reachability,
     find_cycle_problems,
     list_free_names,
+    list_inserted_names,
     list_spec_templates,
     validate_finally_tasks,
 )
@@ -571,7 +572,7 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
         fields = {name: getattr(files, name) for name in _INFERRED_FIELDS}
         if graph.workflow.selection is not None:
             fields["companion_outputs"] = tuple(graph.workflow.selection.companion_outputs.get(task.name, ()))
-        if files.links:
+        if files.links or files.wildcard_readers:
             key: object = n
         elif any(fields.values()):
             key = (id(task.spec), *fields.values())
@@ -629,7 +630,7 @@ def _parse_task(
     is_plain = not gather and task.when is None and task.for_each is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
-    is_constant = is_constant and "script" not in spec  # Rendering adds its `file_groups`.
+    is_constant = is_constant and spec.keys().isdisjoint(("script", "templates"))  # Rendering adds fields for these.
     # A job's resources are known only when the settings of its target have been applied.
     is_rendered_late = references.is_deferred or references.attempt or "resources" in references.names
     is_rendered_late = is_rendered_late or (task.kind is TaskKind.JOB and reads_input_size(spec))
@@ -676,8 +677,8 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
 
     `uses` has all item variables of its templates, and `labels` those outside of `inputs`. `lists` has the inputs that
     are written together in one list, and `patterns` those with `*` and a variable that no link restricts to the item's
-    own files. `unrendered` has the error for each name that must not be a column. The other entries are those of
-    `ItemRule` and `TaskFileDependencies`.
+    own files. `unrendered` has the error for each name that must not be a column, and `inserted` the variables that
+    reach the task as they are. The other entries are those of `ItemRule` and `TaskFileDependencies`.
     """
     task = graph.workflow.tasks[n]
     files = graph.files.by_task.get(n, _NO_FILES)
@@ -689,6 +690,7 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
     by_item = {text for link in files.links for text in (*link.inputs, *link.followed_inputs)}
     patterns = [path.text for path in inputs if "*" in path.text and path.text not in by_item]
     found["patterns"] = task.for_each and [text for text in patterns if list_variables(text)]
+    found["wildcard_readers"] = [*map(list, files.wildcard_readers)]
     if files.links or has_tables:
         texts = dict.fromkeys(path.text for path in inputs)
         linked = {text for link in files.links for text in link.inputs}
@@ -701,6 +703,7 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
             "labels": list_free_names(replace(task, spec=task.spec | {"inputs": ["."] * len(inputs)})),
             "lists": group_listed_inputs(task),
             "unrendered": describe_names_in_files(graph.written.get(task.name, {})) if has_tables else None,
+            "inserted": list_inserted_names(task) if has_tables else None,
             "alternatives": group_alternatives(files.alternatives),
             "optional_gathers": files.optional_gathers,
             "unordered_outputs": selection.unordered_outputs.get(task.name) if selection else files.unordered_outputs,

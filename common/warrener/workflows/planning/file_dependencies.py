@@ -126,6 +126,8 @@ class TaskFileDependencies:
     """See `JobSpec.companion_outputs`."""
     index_hint: str = ""
     """See `JobSpec.index_hint`."""
+    wildcard_readers: list[tuple[str, str, list[str]]] = field(default_factory=list)
+    """Each output of a map that is read with `*` for some variables, with that pattern and the other variables."""
     earlier_writers: set[int] = field(default_factory=set)
     """The jobs that this one waits for only because they may write its outputs too. See `shared_outputs.py`."""
 
@@ -528,6 +530,7 @@ class _EdgeBuilder:
                 self._add_dependencies(n, by_reader[n])
         self._check_named_files()
         self._mark_optional_results(matches)
+        self._mark_wildcard_readers(matches)
         if self._has_branches:
             self._mark_optional_gathers()
             self._mark_required_results()
@@ -553,6 +556,13 @@ class _EdgeBuilder:
             task = self._tasks[read.n]
             if task.role is TaskRole.PUBLISH and written.n in optional and self._tasks[written.n].when is None:
                 self._results[read.n].may_be_empty += (int(read.path.location[-1]),)
+
+    def _mark_wildcard_readers(self, matches: Sequence[_Match]) -> None:
+        for read, written, *_ in matches:
+            has_same_form = "*" in read.pattern and to_stars(read.pattern) == to_stars(written.pattern)
+            if has_same_form and has_unknowns(written.pattern) and self._tasks[written.n].for_each is not None:
+                entry = (written.path.text, read.path.text, list_variables(read.path.text))
+                self._results[written.n].wildcard_readers.append(entry)
 
     def _mark_optional_gathers(self) -> None:
         for n, matches in self._by_reader.items():

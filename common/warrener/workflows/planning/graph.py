@@ -16,6 +16,8 @@ from functools import cached_property, partial, reduce
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
+from jinja2 import nodes
+
 from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem
 from warrener.model.task_kinds import TaskKind
@@ -39,7 +41,7 @@ from warrener.workflows.planning.job_templates import (
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.data_fields import iter_data_templates
-from warrener.workflows.spec.job_files import FILE_FIELDS, list_file_locations
+from warrener.workflows.spec.job_files import FILE_FIELDS, OUTPUT_LIST_FIELDS, list_file_locations
 from warrener.workflows.spec.secrets import find_misplaced_secrets
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, SIZED_FIELDS
@@ -72,6 +74,7 @@ ITEM_CHAIN_ADVICE = (
 )
 MAX_SEARCH_STEPS = 5_000_000
 """The maximum number of edges that are traversed to find out how tasks are ordered."""
+_PATH_FIELDS = (*FILE_FIELDS, *OUTPUT_LIST_FIELDS, "produced", "log", "wildcards")
 _MAX_REACHABILITY_COST = 2_000_000
 """The limit on the number of branching tasks times the number of edges, above which branches are not analyzed.
 
@@ -323,6 +326,9 @@ def collect_references(
     if for_each is None or task.inherits_items:
         return TaskTemplateReferences(found, varies_by_attempt=varies)
     for_each_path = (*task.task_path, "for_each")
+    if varies and "attempt" in for_each.matrix:
+        message = "{{ attempt }} is the number of a task's attempt, and not this value; choose another name"
+        problems.append(ValidationProblem((*for_each_path, "matrix", "attempt"), message))
     sources = [
         ((*for_each_path, "over"), for_each.over),
         *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
@@ -359,6 +365,16 @@ def list_free_names(task: TaskSpec) -> list[str]:
         for _, text, compile_text in templates:
             with suppress(TemplateError):
                 found |= compile_text(text).references.names.difference(extra_names)
+    return sorted(found.difference(RESERVED_NAMES))
+
+
+def list_inserted_names(task: TaskSpec) -> list[str]:
+    """Return the item variables that are a whole template outside a task's paths, as `rate` is in `{{ rate }}`."""
+    found: set[str] = set()
+    for path, text in list_spec_templates(task.kind, task.spec, ()):
+        with suppress(TemplateError):
+            pieces = compile_template(text).pieces if "{{" in text and path[0] not in _PATH_FIELDS else ()
+            found.update(piece.name for piece in pieces if isinstance(piece, nodes.Name))
     return sorted(found.difference(RESERVED_NAMES))
 
 

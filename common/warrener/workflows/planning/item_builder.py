@@ -55,6 +55,7 @@ from warrener.workflows.planning.tables import (
     format_values,
     iter_lines,
 )
+from warrener.workflows.planning.value_checks import find_decimal_commas, find_unmatched_outputs
 from warrener.workflows.spec.control_flow import is_variable_name
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
@@ -241,6 +242,7 @@ class _ItemBuilder:
                 items.append(self._complete(group))
             yield
         yield from self._check_outputs(items)
+        self._check_values(items)
         if self._mistakes:
             raise TemplateError("; ".join(self._mistakes))
         return self._select_named((yield from self._name_items(items)) if items and not items[0].key else items)
@@ -780,7 +782,19 @@ class _ItemBuilder:
                         self._report(item, self._build_conflict_error(item, other, path))
             yield
 
+    def _check_values(self, items: Sequence[MapItem]) -> None:
+        commas = find_decimal_commas(items, self._fields.get("inserted", ()))
+        slashes = find_unmatched_outputs(items, self._fields.get("wildcard_readers", ()), self._spec["known"])
+        for item, message in chain(commas, slashes):
+            self._report(item, _build_error(item, message))
+
     def _build_conflict_error(self, item: MapItem, other: MapItem, path: str) -> TemplateError:
+        varying = [
+            name for name in self._fields.get("matrix", ()) if item.variables.get(name) != other.variables.get(name)
+        ]
+        if varying and varying[0] not in self._keys and self._fields["as"] not in self._keys:
+            advice = f"add {{{{ {varying[0]} }}}} to the outputs, or gather with group_by: [{', '.join(self._keys)}]"
+            return _build_error(item, f"the items for each {varying[0]} would all write {path[:200]}; {advice}")
         keys = [name for name in self._keys if not (item.origin and name == "item")]
         own, first = (
             format_values((name, one.variables[name]) for name in keys) or "these values" for one in (item, other)
@@ -800,8 +814,7 @@ class _ItemBuilder:
             return _build_error(item, f"{message}; correct a row, or add a column to the outputs{grouping}")
         where = f" ({other.origin})" if other.origin else ""
         message = f"the items with {own} and with {first}{where} would both write {path[:200]}"
-        grouping = f", or gather them with group_by: [{', '.join(keys)}]" if own == first and self._table else ""
-        return _build_error(item, f"{message}; give each item its own outputs{grouping}")
+        return _build_error(item, f"{message}; give each item its own outputs")
 
     def _find_output_attribute(self, item: MapItem) -> tuple[str, str] | None:
         """Return the names in a template of the outputs such as `item.rate`, if that column is also a variable."""

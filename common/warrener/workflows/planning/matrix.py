@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from itertools import product
 from typing import NamedTuple
@@ -17,7 +17,7 @@ from warrener.formats.json_utils import Json
 from warrener.formats.validation_messages import format_name, suggest_name
 from warrener.workflows.planning.tables import ItemTable, TableRow, format_values
 from warrener.workflows.templates.filters import TemplateError, check_cpu_limit
-from warrener.workflows.templates.number_formats import NUMBER_PATTERN
+from warrener.workflows.templates.number_formats import DECIMAL_COMMA_PATTERN, NUMBER_PATTERN
 
 Cells = Mapping[str, Json]
 
@@ -40,11 +40,18 @@ class Matrix(NamedTuple):
 
         A name that is also a column of the sheet joins the two. A row of either that has no partner is an error.
         """
+        # Without a sheet, an included row may have further fields. With one, they would pass for a misspelled column.
+        entries = {"exclude": self.exclude, "include": self.include if sheet else ()}
         sheet = sheet or ItemTable("", "", (), iter([TableRow({}, "")]))
         columns = sorted(dict.fromkeys((*sheet.columns, *self.axes)), key=sheet.labels.__contains__)
-        for name in (name for entry in self.exclude for name in entry if name not in columns):
-            hint = suggest_name(name, columns) or f"; it can name {', '.join(map(format_name, columns[:30]))}"
-            raise TemplateError(f"exclude has the unknown name '{format_name(name)}'{hint}")
+        for field, rows in entries.items():
+            for name in (name for row in rows for name in row if name not in columns):
+                hint = suggest_name(name, columns) or f"; it can name {', '.join(map(format_name, columns[:30]))}"
+                raise TemplateError(f"{field} has the unknown name '{format_name(name)}'{hint}")
+        spellings = {column.lower(): column for column in sheet.columns}
+        for name in (name for name in self.axes if name.lower() in spellings and name not in sheet.columns):
+            other = f"the column '{format_name(spellings[name.lower()])}' of {sheet.name}"
+            raise TemplateError(f"'{format_name(name)}' in the matrix differs from {other} only in case; rename one")
         return sheet._replace(columns=columns, rows=_MatrixJoin(self, sheet).iter_rows())
 
 
@@ -68,8 +75,8 @@ class _MatrixJoin:
             entries = included.find(row.cells)
             self._add_count(len(entries))
             for n in entries:
-                partners[n].append(row)
-            yield from self._combine(row, has_partner=any(shared[n] for n in entries))
+                partners[n].append(self._convert_cells(row))
+            yield from self._combine(row, included={name for n in entries for name in shared[n]})
         self._check_unjoined()
         for entry, cells, rows in zip(include, shared, partners, strict=True):
             if cells and not rows:
@@ -80,15 +87,22 @@ class _MatrixJoin:
         self._count += count
         self._matrix.check_count(self._count)
 
-    def _combine(self, row: TableRow, *, has_partner: bool) -> Iterator[TableRow]:
+    def _convert_cells(self, row: TableRow) -> TableRow:
+        """Return a row of the sheet with the matrix's value for each cell that equals one."""
+        found = {name: self._matrix.axes[name][n] for name in self._common for n in self._values[name].find(row.cells)}
+        return TableRow({**row.cells, **found}, row.origin)
+
+    def _combine(self, row: TableRow, included: Collection[str]) -> Iterator[TableRow]:
+        """Yield the combinations for a row of the sheet. `included` has the columns by which `include` names it."""
         axes = dict(self._matrix.axes)
         positions = [self._values[name].find(row.cells) for name in self._common]
         self._joined.update(product(*positions))
         for name, found in zip(self._common, positions, strict=True):
             axes[name] = [axes[name][n] for n in found]
-            if not (found or has_partner or self._excluded.find(row.cells)):
+            if not (found or name in included or self._excluded.find(row.cells)):
                 values = format_values([(name, row.cells[name])])
-                advice = "add it to the matrix, or to its exclude, or correct the row"
+                has_comma = DECIMAL_COMMA_PATTERN.fullmatch(row.cells[name])
+                advice = "write it with a decimal point" if has_comma else "add it to the matrix, or to its exclude"
                 raise TemplateError(f"{row.origin}: the matrix has no {values}; {advice}")
         self._add_count(math.prod(map(len, axes.values())) or 1)
         for combination in product(*axes.values()):

@@ -21,13 +21,16 @@ from warrener.workflows.spec.directory import to_wildcards
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.shell_scanner import LAUNCHERS
 
 _INTERPRETER_PATTERN: Final = re.compile(
     r"(?:ba|da|a|k|z|t?c|fi)?sh|source|python[0-9.]*|perl|ruby|node|R|Rscript|julia|sbatch|qsub"
 )
 _FILE_OPTION_PATTERN: Final = re.compile(r"[gm]?awk|sed|g?make")
 """Matches the programs that run the file after `-f`."""
-_PREFIX_PATTERN: Final = re.compile(r"\w+=.*|if|then|elif|else|while|until|do|[!{]|exec|time|env|nohup", re.DOTALL)
+_PREFIX_PATTERN: Final = re.compile(
+    r"\w+=.*|if|then|elif|else|while|until|do|[!{]|command|exec|time|env|nohup", re.DOTALL
+)
 _LOADED_NAME_PATTERN: Final = re.compile(r".*\.py|(?:GNUm|[Mm])akefile|\.Rprofile")
 """Matches the files that a program runs although its command does not name them."""
 
@@ -73,13 +76,13 @@ def _read_template(text: str, directory: ConfinedFileReader) -> str:
 def check_rendered_files(task: TaskSpec) -> Iterator[ValidationProblem]:
     """Yield the problems of a parsed task's `templates`."""
     job = task.spec
-    written = {*map(normalize_path, job.get("files", ()))}
+    others = {normalize_path(name): field for field in ("files", "inputs") for name in job.get(field, ())}
     for name, text in job.get("templates", {}).items():
         path = normalize_path(name)
         if names_template_file(text):
             message = f"{format_name(text)} is the name of a file, which is read only when the workflow is a file too"
-        elif path in written:
-            message = f"{name} is also in files; keep one of them"
+        elif path in others:
+            message = f"{name} is also in {others[path]}; keep one of them"
         elif prefers_project_dir(job.get("workdir"), job.get("function")):
             message = f"in the project, other items and runs would overwrite {name}; set workdir: private"
         elif _is_executed(job, path):
@@ -111,24 +114,33 @@ def _runs_file(pipeline: Sequence[Sequence[str]], path: str) -> bool:
         words = [*dropwhile(_PREFIX_PATTERN.fullmatch, argv)]
         if words and (_to_path(words[0]) == path or words[0] == "eval"):
             return True
+        if words[:1] == ["chmod"] and path in map(_to_path, words):
+            return True
         for n, word in enumerate(words):
             program = "source" if word == "." and not n else posixpath.basename(word)
             arguments = words[n + 1 :]
+            is_command = not n or words[0] in LAUNCHERS
             if _FILE_OPTION_PATTERN.fullmatch(program) and ("-f", path) in pairwise(map(_to_path, arguments)):
                 return True
-            if _INTERPRETER_PATTERN.fullmatch(program) and _is_given_as_code(program, arguments, path, is_first=not n):
+            if _INTERPRETER_PATTERN.fullmatch(program) and _is_given_as_code(
+                program, arguments, path, is_command=is_command
+            ):
                 return True
     return False
 
 
-def _is_given_as_code(program: str, arguments: Sequence[str], path: str, *, is_first: bool) -> bool:
+def _is_given_as_code(program: str, arguments: Sequence[str], path: str, *, is_command: bool) -> bool:
     """Return whether an interpreter runs a file that its pipeline mentions, as its script or as its standard input."""
-    operands = [word for word in arguments if not word.startswith("-") and word != "pipefail"]
-    if not operands:
-        return is_first  # Otherwise the word is more likely a value, such as `node`.
-    if program.endswith("sh") and arguments[0].startswith("-") and arguments[0].endswith("c"):
-        return operands[0].startswith("$(") or any(_runs_file(one, path) for one in split_pipelines(operands[0]))
-    return _to_path(operands[0]) == path
+    is_shell = program.endswith("sh")
+    for n, word in enumerate(arguments):
+        if is_shell and re.fullmatch(r"-[a-z]*c", word):
+            script = "".join(arguments[n + 1 : n + 2])
+            return script.startswith("$(") or any(_runs_file(one, path) for one in split_pipelines(script))
+        if word in ("-", "-s") or _to_path(word) == path:
+            return True
+        if (not is_shell and word in ("-c", "-e", "-m")) or re.fullmatch(r"[^-].*[./].*|[*$].*", word):
+            return False  # It has other code to run.
+    return is_command  # Otherwise the word is more likely a value, such as `node`.
 
 
 def _to_path(word: str) -> str:

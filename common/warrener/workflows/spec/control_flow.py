@@ -8,7 +8,7 @@ the upstream task item by item.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -26,6 +26,7 @@ from warrener.workflows.spec.task_kinds import JOB_VARIABLES
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
+_RANGE_PATTERN = re.compile(r"range\(.*\)|[0-9]+\.\.[0-9]+")
 _TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt", *JOB_VARIABLES)
 _TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
 RESERVED_NAMES = frozenset((*_TEMPLATE_VARIABLES, *_TEMPLATE_KEYWORDS, "awaited", "defer_token"))
@@ -171,9 +172,7 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Vali
     if has_rows + len(lists) != 1:
         choices = "over:, table:, lines:, json_lines: and matrix:"
         yield ValidationProblem(path, f"set exactly one of {choices}, or else table: with matrix:")
-    if any(values is None and name.endswith(")") for name, values in for_each.matrix.items()):
-        advice = "put the expression in quotes, as in seed: 'range(1, 11)'"
-        yield ValidationProblem((*path, "matrix"), f"a comma ends a value inside braces; {advice}")
+    yield from _validate_matrix(for_each.matrix, (*path, "matrix"))
     for field, file in for_each.files:
         if TEMPLATE_OPEN not in file and (message := get_item_file_error(file)):
             yield ValidationProblem((*path, field), message)
@@ -181,8 +180,25 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Vali
         yield ValidationProblem(path, "group the rows of a table or a matrix with group_by, and other items with batch")
     if for_each.glob is not None:
         yield from _validate_glob(for_each, for_each.glob, path)
+    if {} in for_each.exclude:
+        yield ValidationProblem((*path, "exclude"), "an empty entry would exclude every row; remove it")
     if not for_each.matrix and (for_each.include or for_each.exclude):
         yield ValidationProblem(path, "include and exclude require matrix; otherwise list the items in over:")
+
+
+def _validate_matrix(matrix: Mapping[str, Json], path: JsonPath) -> Iterator[ValidationProblem]:
+    for name, values in matrix.items():
+        only = values[0] if isinstance(values, list) and len(values) == 1 else None
+        if values is None and name.endswith(")"):
+            advice = "put the expression in quotes, as in seed: 'range(1, 11)'"
+            yield ValidationProblem(path, f"a comma ends a value inside braces; {advice}")
+        elif _RANGE_PATTERN.fullmatch(str(only)) or (
+            isinstance(values, str) and ".." in values and values[0].isdigit()
+        ):
+            advice = f"for the numbers from 1 to 3, write {name}: 'range(1, 4)', without brackets"
+            yield ValidationProblem((*path, name), f"this is no list of numbers; {advice}")
+        elif not isinstance(values, (list, dict, str)):
+            yield ValidationProblem((*path, name), f"expected a list, got {describe_value(values)}; put it in brackets")
 
 
 def _validate_glob(for_each: ForEachSpec, glob: str, path: JsonPath) -> Iterator[ValidationProblem]:

@@ -15,7 +15,7 @@ from typing import Any
 from jinja2 import nodes
 
 from warrener.formats.json_utils import Json
-from warrener.formats.validation_messages import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
+from warrener.formats.validation_messages import MAX_SUGGESTION_CANDIDATES, describe_value, format_name, suggest_name
 from warrener.workflows.templates.filters import (
     FILTERS,
     FileList,
@@ -27,6 +27,7 @@ from warrener.workflows.templates.filters import (
     to_text,
     walk_values,
 )
+from warrener.workflows.templates.number_formats import read_number
 
 _MAX_MAGNITUDE = 2**63
 _CONTAINERS = (list, tuple, Mapping)
@@ -191,13 +192,30 @@ def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: Templat
         if isinstance(left, _CONTAINERS) and isinstance(right, _CONTAINERS):
             walk_values(left, right)
         try:
-            is_true = _COMPARISONS[operand.op](left, right)
+            is_true = _compare(operand.op, left, right)
         except TypeError:
             raise TemplateError(_format_incomparable(operand.op, left, right)) from None
         if not is_true:
             return False
         left = right
     return True
+
+
+def _compare(op: str, left: Json, right: Json) -> bool:
+    """Compare two values. A text that spells a number, as a cell may, is compared with a number by its value."""
+    compare = _COMPARISONS[op]
+    if op in ("in", "notin"):
+        if not isinstance(right, (list, tuple)):
+            return compare(left, right)
+        return any(_compare("eq", left, item) for item in right) == (op == "in")
+    numbers = read_number(left), read_number(right)
+    if not all(map(TESTS["number"], numbers)):
+        return compare(left, right)
+    if not (isinstance(left, str) and isinstance(right, str)):
+        return compare(*numbers)
+    if op not in ("eq", "ne") and compare(*numbers) != compare(left, right):
+        raise TemplateError(f"{left!r} and {right!r} have another order as text than as numbers; add | float to one")
+    return compare(left, right)
 
 
 def _format_incomparable(op: str, left: Json, right: Json) -> str:
@@ -214,6 +232,9 @@ def _evaluate_add(node: Any, context: Mapping[str, Json], budget: TemplateOutput
     left = evaluate(node.left, context, budget)
     right = evaluate(node.right, context, budget)
     if isinstance(left, str) and isinstance(right, str):
+        if read_number(left) is not left and read_number(right) is not right:
+            advice = "for the sum, add | int or | float to one of them; to join them, write ~"
+            raise TemplateError(f"{left!r} + {right!r} has two readings; {advice}")
         return budget.consume_text(left + right)
     if isinstance(left, list) and isinstance(right, list):
         budget.consume(len(left) + len(right))
@@ -242,9 +263,10 @@ def _build_arithmetic(
 
 def _require_number(value: Json) -> int | float:
     reject_file_patterns(value)
+    value = read_number(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        advice = "; convert it with | int or | float" if isinstance(value, str) else ""
-        raise TemplateError(f"arithmetic needs numbers, not {_describe_type(value)}{advice}")
+        found = describe_value(value) if isinstance(value, str) else _describe_type(value)
+        raise TemplateError(f"arithmetic needs numbers, not {found}")
     return _validate_number(value)
 
 

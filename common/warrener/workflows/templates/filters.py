@@ -16,7 +16,7 @@ from warrener.core.cpu_limit import get_cpu_limit_error
 from warrener.formats.timezones import get_timezone
 from warrener.formats.validation_messages import describe_value, format_name
 from warrener.workflows.templates import time_filters
-from warrener.workflows.templates.number_formats import format_numbers
+from warrener.workflows.templates.number_formats import format_numbers, read_number
 
 if TYPE_CHECKING:
     from warrener.formats.json_utils import Json
@@ -305,16 +305,17 @@ def _convert_number(number: type[int | float], expected: str, value: Json) -> in
 
 
 def _filter_abs(value: Json) -> Json:
+    value = read_number(value)
     if not isinstance(value, (int, float)):
         raise _build_type_error("abs", "a number", value)
     return abs(value)
 
 
 def _select_number(select: Callable[[Sequence[float]], float], value: Json) -> float:
-    is_valid = isinstance(value, (list, tuple)) and value and all(type(item) in (int, float) for item in value)
-    if not is_valid:
+    numbers = [*map(read_number, value)] if isinstance(value, (list, tuple)) else []
+    if not numbers or not all(type(item) in (int, float) for item in numbers):
         raise TemplateError(f"{select.__name__} needs a list of numbers, as in [a, b] | {select.__name__}")
-    return select(value)
+    return select(numbers)
 
 
 def _filter_length(value: Json) -> int:
@@ -335,6 +336,7 @@ def _build_type_error(name: str, expected: str, value: Json) -> TemplateError:
 
 
 def _filter_round(value: Json, digits: Json = 0) -> Json:
+    value = read_number(value)
     if not isinstance(value, (int, float)) or not isinstance(digits, int) or not 0 <= digits <= _MAX_ROUND_DIGITS:
         raise TemplateError("the filter 'round' needs a number, and 0 to 15 digits")
     return round(value, digits) if digits else round(value)
@@ -359,9 +361,10 @@ def _filter_format(budget: TemplateOutputBudget, value: Json, *arguments: Json) 
 
 
 def _filter_range(budget: TemplateOutputBudget, bounds: Sequence[Json]) -> list[int]:
+    bounds = [*map(read_number, bounds)]
     for bound in bounds:
         if isinstance(bound, bool) or not isinstance(bound, int):
-            advice = "add | int" if isinstance(bound, str) else "list the values, or divide them, as in {{ step / 10 }}"
+            advice = "list the values, or divide them, as in {{ step / 10 }}"
             raise TemplateError(f"range needs whole numbers, not {describe_value(bound)}; {advice}")
     numbers = range(*bounds)
     if numbers[MAX_RANGE_LENGTH:]:

@@ -1,4 +1,4 @@
-"""Formats numbers as `printf` does, for `'%03d' % seed` and the filter `format`."""
+"""Reads the numbers in texts, such as the cells of a table, and formats numbers as `printf` does."""
 
 from __future__ import annotations
 
@@ -11,7 +11,15 @@ from warrener.formats.validation_messages import describe_value
 
 NUMBER_PATTERN: Final = re.compile(r"[-+]?(?:[0-9]{1,40}\.?[0-9]{0,40}|\.[0-9]{1,40})(?:[eE][-+]?[0-9]{1,3})?")
 """Matches a text that is a number, such as a cell of a table."""
+DECIMAL_COMMA_PATTERN: Final = re.compile(r"[-+]?[0-9]{1,40},[0-9]{1,40}(?:[eE][-+]?[0-9]{1,3})?")
 _DIRECTIVE_PATTERN: Final = re.compile(r"%(?:%|[-+ 0]{0,4}[0-9]{0,2}(?:\.[0-9]{1,2})?[dieEfgGs])?")
+
+
+def read_number(value: Json) -> Json:
+    """Return the number that a text spells. Any other value is returned as it is."""
+    if not isinstance(value, str) or not NUMBER_PATTERN.fullmatch(value):
+        return value
+    return int(value) if value.lstrip("-+").isdecimal() else float(value)
 
 
 def format_numbers(pattern: str, values: Sequence[Json], to_text: Callable[[Json], str]) -> str:
@@ -32,8 +40,7 @@ def format_numbers(pattern: str, values: Sequence[Json], to_text: Callable[[Json
 
 
 def _to_number(directive: str, value: Json) -> int | float:
-    if isinstance(value, str) and NUMBER_PATTERN.fullmatch(value):
-        value = int(value) if value.lstrip("-+").isdecimal() else float(value)
+    value = read_number(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise ValueError(f"{directive} needs a number, not {describe_value(value)}")  # noqa: TRY004
     if directive.endswith(("d", "i")) and value != int(value):

@@ -76,9 +76,11 @@ _PLAIN_DOUBLE_QUOTES_PATTERN = re.compile(r'"(?:[^"\\`$]|\\[^\0]|\$\w|\$\{\w+\})
 """Matches a string in double quotes that can be closed and reopened around each of its templates."""
 
 _KEYWORDS = frozenset({"if", "then", "elif", "else", "while", "until", "do", "!", "{"})
+_GROUP_STARTS = frozenset({"{", "if", "while", "until", "for", "select", "case"})
+_GROUP_ENDS = frozenset({"}", "fi", "done", "esac"})
 _WRAPPERS = frozenset({"command", "builtin", "exec", "time", "env", "nohup"})
 """The commands whose first operand is another command."""
-_LAUNCHERS = frozenset(
+LAUNCHERS = frozenset(
     {"timeout", "nice", "ionice", "stdbuf", "setsid", "sudo", "taskset", "numactl", "xargs", "srun", "mpirun"}
     | {"mpiexec", "conda", "mamba", "micromamba", "uv", "pixi", "apptainer", "singularity"}
 )
@@ -95,6 +97,8 @@ _SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "zsh", "csh", "tcsh", "
 _CODE_OPTION_PATTERNS = (
     (re.compile(r"python[0-9.]*|su|runuser|flock|script"), re.compile(r"-[A-Za-z]*c|--command=?")),
     (re.compile(r"perl|ruby|node|R|Rscript|julia|sed"), re.compile(r"-[A-Za-z]*e|--eval=?|--expression=?")),
+    (re.compile(r"perl|julia"), re.compile(r"-[alnpw]*E")),
+    (re.compile(r"node"), re.compile(r"-p|--print=?")),
     (re.compile(r"sbatch"), re.compile(r"--wrap=?")),
 )
 """Patterns for the names of programs, each with a pattern for the option whose value that program runs as code."""
@@ -328,11 +332,16 @@ class _ScriptScanner:
 
     def _read_commands(self) -> None:
         """Read the whole script or, inside a substitution, the commands up to its closing parenthesis."""
-        subshells = 0
+        subshells: list[int] = []
         pipeline_start = self.position
         is_piped = False
+        groups = [self.position]  # A pipe after a group of commands gets the output of all of them.
         while True:
             words = self._read_simple_command()
+            leading = words[: len(words) - len(_skip_prefixes(words)) + 1]
+            groups += [pipeline_start for word in leading if word.source in _GROUP_STARTS]
+            if words and words[0].source in _GROUP_ENDS:
+                pipeline_start = groups.pop() if groups[1:] else groups[0]
             self._check_command(words, pipeline_start)
             self._decide_double_quotes(_list_text_words(words))
             if self.position >= len(self.script):
@@ -343,8 +352,11 @@ class _ScriptScanner:
                 self._read_newline()
                 is_piped = is_piped and not words
             elif operator := self._skip(_OPERATOR_PATTERN):
-                subshells += {"(": 1, ")": -1}.get(operator[0], 0)
-                if subshells < 0 and self.depth:
+                if operator[0] == "(":
+                    subshells.append(pipeline_start)
+                elif operator[0] == ")" and subshells:
+                    pipeline_start = subshells.pop()
+                elif operator[0] == ")" and self.depth:
                     return
                 is_piped = operator[0] in ("|", "|&", "(", ")")
             if not is_piped:
@@ -620,12 +632,14 @@ class _ScriptScanner:
             self._give_up(f"a command that names more than {_MAX_INTERPRETERS} interpreters")
         if _SCRIPT_RUNNER_PATTERN.fullmatch(command.program) and self._mark_script_file(_skip_runner_flags(arguments)):
             words = arguments  # The further options belong to the script.
-        if command.program in _LAUNCHERS:
+        if command.program in LAUNCHERS:
             self._mark_script_file(_find_launched_script(arguments))
         for program, code in _find_code_arguments(words):
             self._reject_words([code], _format_code_reason(program))
         if command.program in _SHELLS or command.text in ("source", "."):
             self._check_script_file(command, arguments, pipeline_start)
+        elif program := _find_input_interpreter([command, *arguments]):
+            self._reject(pipeline_start, self.position, _format_code_reason(program))
         self._accept_arguments(arguments)
 
     def _check_prefixes(self, words: Sequence[_Word]) -> None:
@@ -716,6 +730,13 @@ def _find_launched_script(arguments: Sequence[_Word]) -> Sequence[_Word]:
         if _SCRIPT_RUNNER_PATTERN.fullmatch(word.program):
             return _skip_runner_flags(arguments[n:])
     return ()
+
+
+def _find_input_interpreter(words: Sequence[_Word]) -> str:
+    """Return the interpreter that a command starts without any script, so that it runs its standard input."""
+    last = words[-1].program
+    is_interpreter = last in _SHELLS or _SCRIPT_RUNNER_PATTERN.fullmatch(last)
+    return last if is_interpreter and (len(words) == 1 or words[0].program in LAUNCHERS) else ""
 
 
 def _format_code_reason(program: str) -> str:

@@ -40,6 +40,7 @@ def list_rows(directory: Path, **for_each: Any) -> list[tuple[Any, ...]]:
     ({"matrix": {"T": [0.1, 300, 7]}, "exclude": [{"T": 7}]}, [("cold", 0.1), ("hot", 300)]),
     ({"matrix": {"seed": [1]}, "exclude": [{"name": "cold"}]}, [("hot", "3e2", 1)]),
     ({"matrix": {"seed": []}, "include": [{"T": 300, "seed": 9}]}, [("hot", 300, 9)]),
+    ({"matrix": {"T": [0.1, 300], "seed": []}, "include": [{"name": "cold", "seed": 9}]}, [("cold", 0.1, 9)]),
     ({"matrix": {"seed": []}, "include": [{"seed": 9}]}, [("cold", "0.10", 9), ("hot", "3e2", 9)]),
 ])  # fmt: skip
 def test_matrix_joins_with_a_sheet(tmp_path: Path, for_each: dict[str, Any], expected: list[Any]) -> None:
@@ -48,6 +49,8 @@ def test_matrix_joins_with_a_sheet(tmp_path: Path, for_each: dict[str, Any], exp
 
 @pytest.mark.parametrize(("for_each", "expected"), [
     ({"matrix": {"T": [0.1]}}, "s.csv:3: the matrix has no T '3e2'; add it to the matrix"),
+    ({"matrix": {"T": [0.1]}, "include": [{"name": "hot"}]}, "s.csv:3: the matrix has no T '3e2'"),
+    ({"matrix": {"seed": [1]}, "include": [{"nam": "hot", "seed": 2}]}, "include has the unknown name 'nam'"),
     ({"matrix": {"T": [0.1, 300, 7]}}, "no row of s.csv has T '7'"),
     ({"matrix": {"T": ["0.1", 300]}}, "s.csv:2: the matrix has no T '0.10'"),
     ({"matrix": {"name": ["Cold", "hot"]}}, "s.csv:2: the matrix has no name 'cold'"),
@@ -115,3 +118,43 @@ def test_odd_value_renames_only_its_own_item(
 ])  # fmt: skip
 def test_names_of_listed_items(texts: list[str], names: list[str], old_names: list[str]) -> None:
     assert (name_listed_items(texts), name_listed_items(texts, has_old_names=True)) == (names, old_names)
+
+
+@pytest.mark.parametrize(("cells", "use", "is_refused"), [
+    ("0,50;2", "{{ T }}", True), ("0,50;2", "{{ T | string }}", False), ("0,50;2", "a", False),
+    ("1,2;1,2,3", "{{ T }}", False), ("0.5;2", "{{ T }}", False),
+])  # fmt: skip
+def test_decimal_comma_stops_the_task_that_would_get_it(
+    tmp_path: Path, cells: str, use: str, *, is_refused: bool
+) -> None:
+    sheet = "name;T\n" + "".join(f"r{n};{cell}\n" for n, cell in enumerate(cells.split(";")))
+    first = {"for_each": {"table": "s.csv"}, "outputs": "a/{{ name }}_{{ T }}"}
+    second = {"inputs": first["outputs"], "outputs": "b/{{ name }}_{{ T }}", "shell": f"echo {use}"}
+    messages = [problem.message[:70] for problem in find_missing_inputs(load(tmp_path, sheet, a=first, b=second), {})]
+    assert messages == ["s.csv:2: the cell T, '0,50', seems to have a decimal comma; for a numb"][:is_refused]
+
+
+@pytest.mark.parametrize(("reader", "is_refused"), [
+    ({"inputs": "runs/*/*"}, True),
+    ({"inputs": "runs/**/*"}, False),
+    ({"inputs": "runs/"}, False),
+    ({"inputs": "runs/{{ T }}/*", "for_each": {"over": ["a", "50/50"], "as": "T"}}, False),
+])  # fmt: skip
+def test_slash_in_a_value_is_not_left_out_by_a_pattern(
+    tmp_path: Path, reader: dict[str, Any], *, is_refused: bool
+) -> None:
+    simulate = {"for_each": {"matrix": {"T": ["a", "50/50"], "seed": [1]}}, "outputs": RUNS}
+    messages = [problem.message[:37] for problem in find_missing_inputs(load(tmp_path, s=simulate, r=reader), {})]
+    assert messages == ["runs/*/* would leave out runs/50/50/1"][:is_refused]
+
+
+@pytest.mark.parametrize("values", [42, "1..3", ["1..3"], ["range(3)"]])
+def test_what_only_looks_like_a_list_is_refused(tmp_path: Path, values: Any) -> None:
+    with pytest.raises(InvalidWorkflowError, match=r"matrix\.seed: .*brackets"):
+        load(tmp_path, t={"for_each": {"matrix": {"seed": values}}})
+
+
+def test_name_that_the_outputs_lack_is_named(tmp_path: Path) -> None:
+    task = {"for_each": {"table": "s.csv", "matrix": {"seed": [1, 2]}}, "outputs": "o/{{ name }}"}
+    [problem] = find_missing_inputs(load(tmp_path, t=task), {})
+    assert problem.message.startswith("s.csv:2: the items for each seed would all write o/cold; add {{ seed }}")

@@ -10,6 +10,7 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.sources import KnownRun, find_missing_inputs
 
 DECK = {"deck.in": "T = {{ params.T }}"}
@@ -42,6 +43,7 @@ def test_file_is_rendered_from_a_text_or_a_template_file(tmp_path: Path, encodin
     ({"templates": {"a": "{{ params.T }}.csv"}}, "looks like the name of a template file"),
     ({"templates": {"a": "{{ params.t }}"}}, "no such parameter"),
     ({"templates": DECK, "files": {"./deck.in": "x"}}, "also in files"),
+    ({"templates": DECK, "inputs": "deck.in"}, "also in inputs"),
     ({"templates": DECK, "workdir": "project"}, "set workdir: private"),
     ({"templates": {"a.py": "{{ params.T }}"}}, "would be run as code"),
     ({"templates": {"a.R": "{{ params.T }}"}, "script": "a.R"}, "would be run as code"),
@@ -60,6 +62,8 @@ def test_mistake_is_refused(tmp_path: Path, task: dict[str, Any], message: str) 
     "bash deck.in", "./deck.in", "A=1 exec ./deck.in", "sh -eu < deck.in", "cat deck.in | bash", "source deck.in",
     'eval "$(cat deck.in)"', 'bash -c "$(cat deck.in)"', "bash <(cat deck.in)", "srun -n 2 python3 -u $PWD/deck.in",
     "awk -f deck.in x", "make -f deck.in", "bash -c 'sh deck.in'", "if true; then Rscript deck.in; fi",
+    "bash -o errexit deck.in", "python3 -W ignore deck.in", "chmod +x deck.in; timeout 5 ./deck.in",
+    "python3 - a < deck.in", "cat deck.in | bash -s a", "cat deck.in | timeout 2 bash", "command . ./deck.in",
 ])  # fmt: skip
 def test_command_that_runs_the_file_is_refused(tmp_path: Path, command: str) -> None:
     with pytest.raises(InvalidWorkflowError, match="would be run as code"):
@@ -83,3 +87,8 @@ def test_column_in_files_is_an_error_unless_the_file_is_literal(tmp_path: Path) 
     workflow = load(tmp_path, for_each=table, files=files)
     assert find_missing_inputs(workflow, {}) == []
     assert render_files(workflow) == {"a": "{{ heat }} {{ params.T }}", "b": "{{ other }}"}
+
+
+def test_file_without_any_template_reaches_the_worker(tmp_path: Path) -> None:
+    [task] = load(tmp_path, templates={"a": "cells 64\n"}).plan({}, run=RunAttributes("run", "me")).tasks
+    assert task.spec["files"] == {"a": "cells 64\n"}

@@ -116,7 +116,7 @@ def test_template_lists_its_references():
         ("{{ params.year | upper }}", ["the filter 'upper' needs text"]),
         ("{{ params.list | join('a', 'b') }}", ["'join'; write join"]),
         ("a {{ params.none }}", ["null cannot be inserted into text"]),
-        ("{{ params.name * 3 }}", ["arithmetic needs numbers, not text"]),
+        ("{{ params.name * 3 }}", ["arithmetic needs numbers, not the text"]),
         ("{{ params.year / 0 }}", ["cannot be computed", "zero"]),
         ("{{ params.year % 0 }}", ["division by zero"]),
         ("{{ params.year < 'a' }}", ["a number and text cannot be compared"]),
@@ -315,6 +315,8 @@ def test_any_expression_yields_json_or_template_error(expression, params):
     ("range(3)", [0, 1, 2]), ("range(10, 0, -4)", [10, 6, 2]), ("range(2) | length", 2), ("7 % 4", 3),
     ("'%03d' % 7", "007"), ("'%03d' % '7'", "007"), ("'%d_%.2f%%' % (1.0, '0.5')", "1_0.50%"), ("'%s' % true", "true"),
     ("'%03d' | format(7)", "007"), ("7 | format('%03d')", "007"), ("0.5 | format('.1e')", "5.0e-01"),
+    ("'1000' == 1000", True), ("'0.10' != 0.1", False), ("'1000' > 200", True), ("'2' in [1, 2]", True),
+    ("'007' == '7'", False), ("'2' > '1'", True), ("'5' * 2 + '1'", 11), ("['10', '9'] | max", 10), ("'a' + '1'", "a1"),
     ("[{'a b': 1}, {'a b': 2}]['a b']", [1, 2]),
 ])  # fmt: skip
 def test_ranges_formats_and_columns(expression: str, expected: object) -> None:
@@ -323,7 +325,8 @@ def test_ranges_formats_and_columns(expression: str, expected: object) -> None:
 
 @pytest.mark.parametrize(("expression", "message"), [
     ("'%d' % 2.5", "would cut off the fraction"), ("'%d' % '1,5'", "needs a number"), ("'%d%d' % 1", "needs 2 values"),
-    ("'{:03d}'.format(1)", "'%03d' % seed"), ("range('3')", "add . int"), ("range(1, 2, 0)", "must not be zero"),
+    ("'1000' > '200'", "another order as text"),
+    ("'{:03d}'.format(1)", "'%03d' % seed"), ("'1' + '2'", "two readings"), ("range(1, 2, 0)", "must not be zero"),
 ])  # fmt: skip
 def test_mistake_in_a_range_or_a_format_is_named(expression: str, message: str) -> None:
     with pytest.raises(TemplateError, match=message):
