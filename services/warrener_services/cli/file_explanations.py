@@ -27,8 +27,8 @@ from warrener.local.run_summary import format_command_lines, read_command
 from warrener.model.ids import get_creation_key
 from warrener.model.task_queues import LOCAL_TARGET
 from warrener.workflows.loader import load_workflow
+from warrener_services.cli.formatting.result_params import ResultParams, describe_params
 from warrener_services.cli.input_parsing import read_workflow
-from warrener_services.cli.result_params import ResultParams, describe_params
 
 _RUN_DIRECTORY_PATTERN = re.compile(r"/runs/(?:[^/]+/)??([0-9a-z]{16})/(.+)")
 _MAX_SEARCHED_RUNS = 20

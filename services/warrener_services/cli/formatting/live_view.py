@@ -51,6 +51,7 @@ from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import FINAL_TASK_STATES, TaskState
 from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.result_lists import select_main_results
+from warrener_services.cli.formatting.result_params import ResultParams, describe_params
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -63,7 +64,6 @@ from warrener_services.cli.formatting.terminal import (
 )
 from warrener_services.cli.latest_link import set_link
 from warrener_services.cli.local_settings import read_settings
-from warrener_services.cli.result_params import ResultParams, describe_params
 
 EXIT_RUN_FAILED = 1
 EXIT_INTERRUPTED = 130
