@@ -23,7 +23,7 @@ import pytest
 
 from tests.parts import PARTS, find_part
 from tests.support.sampling import SAMPLE_DIVISOR, sample
-from tests.support.servers import collector, kubernetes
+from tests.support.servers import collector, gridengine, htcondor, kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.oidc import GLEWLWYD, VAULT
 from tests.support.servers.postgresql import POSTGRESQL_18
@@ -232,6 +232,17 @@ REQUIREMENTS = {
         ("slurmctld",),
         lambda: _slurm_missing() or _unless_root(),
         setup=("cluster",),
+    ),
+    "gridengine": Requirement(
+        "needs Grid Engine",
+        Tier.STANDARD,
+        ("gridengine",),
+        ("sge_qmaster",),
+        gridengine.get_skip_reason,
+        setup=("gridengine",),
+    ),
+    "htcondor": Requirement(
+        "needs HTCondor", Tier.ALL, ("htcondor",), ("condor_schedd",), htcondor.get_skip_reason, setup=("htcondor",)
     ),
     "ssh": Requirement(
         "needs an SSH server",
