@@ -12,7 +12,8 @@ from pathlib import Path
 from tests.support.servers.slurm import SlurmServer
 from warrener.model.pilots import PilotConfig
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.base import BatchCommandRunner
+from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
@@ -62,7 +63,7 @@ def make_batch_target(
     return (partial(PilotTarget, config=pilots) if pilots else BatchTarget)(
         directory / "attempts",
         SlurmBatchSystem(options),
-        runner or LocalBatchCommandRunner(env),
+        runner or LocalBatchCommandRunner(SlurmBatchSystem, env),
         timeouts,
         stop_poll_interval_s=0.1,
         lease_dir=failover_dir,

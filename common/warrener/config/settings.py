@@ -78,14 +78,15 @@ class WorkerSettings(CommonSettings):
     The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_TARGET` specifies another.
     """
     target: str = LOCAL_TYPE
-    """Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST`, `kubernetes`, or the name of a plug-in.
+    """Where jobs run: `local`, `slurm`, `sge`, `htcondor`, `ssh://HOST`, `kubernetes`, or the name of a plug-in.
 
+    For a batch system on another host, write `slurm+ssh://HOST`, `sge+ssh://HOST` or `htcondor+ssh://HOST`.
     To specify a user, a port and a directory, write `ssh://ada@hpc.example.org:2222/scratch/warrener`. The default
-    directory is below `~/warrener-jobs`. With Slurm, `WARRENER_SLOTS` limits how many jobs may be queued or running.
+    directory is below `~/warrener-jobs`. `WARRENER_SLOTS` limits how many jobs may be in a batch system.
     To specify a context and a namespace, write `kubernetes://CONTEXT/NAMESPACE`.
     """
     target_config: str = ""
-    """The settings that are specific to the type of `WARRENER_TARGET`, such as the images for Kubernetes.
+    """The settings for the type of `WARRENER_TARGET`, such as Kubernetes' images or a Grid Engine's resource names.
 
     Write a table in `warrener.toml`, or a JSON object in the variable.
     """
@@ -110,10 +111,10 @@ class WorkerSettings(CommonSettings):
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
     pilots: str = ""
-    """The maximum number of pilot jobs, which are Slurm allocations that each run many tasks. The default is 0.
+    """The maximum number of pilot jobs, which are batch jobs that each run many tasks. The default is 0.
 
     To size them too, write `max=4,cpus=32,memory=64GiB,gpus=1,time=2h,idle=1m` or some of these keys, or a table in
-    `warrener.toml`. Targets other than Slurm ignore this.
+    `warrener.toml`. Targets without a batch system ignore this.
     """
     overrides: str = ""
     """The `resources`, `target_options` and `timeout` that replace those of jobs, by task name or `*` pattern.
@@ -129,7 +130,7 @@ class WorkerSettings(CommonSettings):
     Otherwise they inherit only PATH, HOME, LANG, TMPDIR and the locations of modules and container engines.
     The embedded server enables this by default, and so does
     `warrener up` unless it listens on a TCP port. Jobs on SSH hosts never inherit variables from the worker.
-    Slurm jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
+    Batch jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
     They inherit variables that look like credentials from such a worker only if it is true.
     """
     sandbox: bool = False
@@ -219,8 +220,8 @@ class WorkerSettings(CommonSettings):
 
     @property
     def pilot_config(self) -> PilotConfig | None:
-        """The parts of `pilots`, or `None` if they are off or the target is not Slurm."""
-        if not (self.pilots and self.target_address.is_slurm):
+        """The parts of `pilots`, or `None` if they are off or the target has no batch system."""
+        if not (self.pilots and self.target_address.batch_system):
             return None
         from warrener.config.pilots import parse_pilots
 

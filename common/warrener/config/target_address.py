@@ -1,4 +1,4 @@
-"""Parses the setting `target`, which says where jobs run. This module imports only the standard library."""
+"""Parses the setting `target`, which says where jobs run. It loads only the standard library, to be quick."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ LOCAL_TYPE = "local"
 TARGETS_DIR = "targets"
 """The part of a single user's state directory that has the settings of each target, in `NAME.json`."""
 TARGET_FORMS = (
-    "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY; "
+    "local; slurm, sge or htcondor; ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY; "
     "or kubernetes, or kubernetes://CONTEXT/NAMESPACE"
 )
+BATCH_SYSTEMS_GROUP = "warrener.batch_systems"
+_BUILT_IN_BATCH_SYSTEMS = ("slurm", "sge", "htcondor")
 _PATTERN = re.compile(
     r"(?P<type>[a-z][a-z0-9+.-]*)"
     r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.+-]*|\[[0-9A-Fa-f:]+\])?"
@@ -49,12 +51,13 @@ class TargetAddress(NamedTuple):
     @property
     def has_own_files(self) -> bool:
         """Whether jobs run on a host that cannot see the files of the worker's host."""
-        return self.type not in (LOCAL_TYPE, "slurm")
+        return self.type not in (LOCAL_TYPE, self.batch_system)
 
     @property
-    def is_slurm(self) -> bool:
-        """Whether jobs go to Slurm, on this host or over SSH."""
-        return self.type in ("slurm", "slurm+ssh")
+    def batch_system(self) -> str:
+        """The name of the batch system that gets the jobs, on this host or over SSH, or an empty string."""
+        name = self.type.removesuffix("+ssh")
+        return name if is_batch_system(name) else ""
 
     def format_url(self) -> str:
         """Return the URL of a target that has a host."""
@@ -62,6 +65,15 @@ class TargetAddress(NamedTuple):
         port = f":{self.port}" if self.port else ""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{self.type}://{user}{host}{port}/{quote(self.directory.removeprefix('/'))}"
+
+
+def is_batch_system(name: str) -> bool:
+    """Return whether a batch system with this name is installed. Only an unusual name needs a search for plug-ins."""
+    if name in (LOCAL_TYPE, "ssh", "kubernetes", *_BUILT_IN_BATCH_SYSTEMS):
+        return name in _BUILT_IN_BATCH_SYSTEMS
+    from warrener.plugins import list_entry_points
+
+    return any((found.group, found.name) == (BATCH_SYSTEMS_GROUP, name) for found in list_entry_points())
 
 
 def parse_target_address(text: str) -> TargetAddress:
@@ -101,7 +113,7 @@ def find_local_slurm_options(state: Path) -> str | None:
         with suppress(OSError, ValueError, KeyError):
             values = json.loads(path.read_bytes())
             address = parse_target_address(values["target"])
-            if address.is_slurm and not address.host:
+            if address.type == "slurm":
                 found.append((path.stat().st_mtime_ns, values.get("batch_options", "")))
     return max(found)[1] if found else None
 
@@ -115,7 +127,7 @@ def read_target_address(state: Path, name: str) -> str:
 
 def describe_target(target: str, batch_options: str, pilots: str) -> str:
     """Format a target, its batch options and its pilots for messages, such as `slurm with --partition=long`."""
-    has_pilots = pilots not in ("", "0") and parse_target_address(target).is_slurm
+    has_pilots = pilots not in ("", "0") and parse_target_address(target).batch_system
     options = f"{batch_options} --pilots {pilots}".strip() if has_pilots else batch_options
     return f"{target} with {options}" if options else target
 

@@ -46,7 +46,7 @@ class Connection:
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
         target_description: The address, batch options and pilots behind `target`, for messages, if they are known.
         check_inputs: The setting of that name, which is the default for new runs.
-        suggests_pilots: Whether the target is the user's own Slurm, and pilots have been turned neither on nor off.
+        suggests_pilots: Whether the target is the user's own batch system, and pilots are neither on nor off.
         location: Where the server is, if it is the user's own and is reached through an agent.
         has_server_job: Whether the server runs in a chain of Slurm jobs, so that Python workflows are replayed.
     """
@@ -162,7 +162,7 @@ def connect(
                 is_chosen,
                 description,
                 settings.check_inputs,
-                settings.target_address.is_slurm and not settings.pilots,
+                bool(settings.target_address.batch_system) and not settings.pilots,
             )
     finally:
         if session is not None:
@@ -187,13 +187,13 @@ def _connect_through_agent(
     target = settings.target_address
     if location.host and target.host == location.host:
         raise InvalidSettingsError(
-            f"with --on {location.host}, the server is already on that host, so use --target slurm, or --target local "
-            "to run the jobs on the host itself"
+            f"with --on {location.host}, the server is already on that host, so use "
+            f"--target {target.batch_system or 'slurm'}, or --target local to run the jobs on the host itself"
         )
     if settings.batch_options and target.is_local:
-        raise InvalidSettingsError("--batch-options needs --target slurm")
+        raise InvalidSettingsError("--batch-options needs --target slurm, sge or htcondor")
     has_server_job = bool(location.host) and settings.server_job not in ("", "false")
-    if has_server_job and not target.is_slurm:
+    if has_server_job and target.batch_system != "slurm":
         raise InvalidSettingsError(
             "the setting `server_job` needs --target slurm, because jobs beside the server would end with it"
         )
@@ -223,7 +223,7 @@ def _connect_through_agent(
             target=remote.attached.target or LOCAL_TYPE,
             target_description=description,
             check_inputs=settings.check_inputs,
-            suggests_pilots=target.is_slurm and not settings.pilots,
+            suggests_pilots=bool(target.batch_system) and not settings.pilots,
             location=location,
             has_server_job=has_server_job,
         )
@@ -317,9 +317,9 @@ def apply_target_flags(
     except InvalidSettingsError as error:
         message = str(error).replace("WARRENER_TARGET:", "--target:")
         raise InvalidSettingsError(message.replace("WARRENER_BATCH_OPTIONS:", "--batch-options:")) from error
-    if wants_pilots and not settings.target_address.is_slurm:
+    if wants_pilots and not settings.target_address.batch_system:
         raise InvalidSettingsError(
-            "--pilots works only on Slurm; use it with --target slurm or --target slurm+ssh://HOST"
+            "--pilots needs a batch system; use it with --target slurm, sge or htcondor, or with slurm+ssh://HOST"
         )
     return settings
 

@@ -15,6 +15,7 @@ from warrener.runner.protocol import EXTERNAL_STOP_MESSAGE
 from warrener.runner.slurm import (
     StepPreemptionDetector,
     count_memory_kills,
+    is_in_job,
     is_job_preempted,
     is_slurm_memory_kill,
     kill_pilot_leftovers,
@@ -59,7 +60,7 @@ class BatchJobRunner(JobRunner):
         os.environ["WARRENER_BATCH_LOG"] = os.path.realpath("/dev/stderr")  # The runners in a pilot inherit this.
         self._enter_batch_job()
         self._usage.include_batch_job()
-        self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
+        self._preemption = StepPreemptionDetector() if is_in_job() else None
         if self._checkpoint_signal and self._preemption is not None:
             self._prepare_for_preemption()
         if is_time_reduced and self._timeout_s is not None:

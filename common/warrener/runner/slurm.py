@@ -17,6 +17,34 @@ from warrener.runner.processes import KILL_TIMEOUT_S, send_signal
 
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
 MEMORY_KILL_MESSAGE = b"error: Exceeded job memory limit"
+GPUS_VARIABLE = "SLURM_JOB_GPUS"
+
+
+def is_in_job() -> bool:
+    """Return whether this process belongs to a job that Warrener has submitted to Slurm."""
+    return "SLURM_ARRAY_TASK_ID" in os.environ
+
+
+def get_granted(cpus: int, time_s: float) -> tuple[int, float]:
+    """Return the cores and the time of a job that has requested these. Slurm may grant more cores, or less time."""
+    left_s = float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time()
+    return int(os.environ.get("SLURM_CPUS_ON_NODE", cpus)), min(time_s, left_s)
+
+
+def describe_share(cpus: int, memory_bytes: int, gpus: int | None) -> None:
+    """Make Slurm's variables describe a part of this job, in which `srun` then starts its steps."""
+    env = os.environ
+    count = str(cpus)
+    if env.get("OMP_NUM_THREADS", "") == env.get("SLURM_CPUS_PER_TASK"):
+        env["OMP_NUM_THREADS"] = count
+    env.update(SLURM_CPUS_PER_TASK=count, SRUN_CPUS_PER_TASK=count, SLURM_CPUS_ON_NODE=count)
+    env.update(SLURM_JOB_CPUS_PER_NODE=count, SLURM_OVERLAP="1")
+    env.pop("SLURM_TRES_PER_TASK", None)
+    if memory_bytes:
+        env.pop("SLURM_MEM_PER_CPU", None)
+        env["SLURM_MEM_PER_NODE"] = str(max(1, memory_bytes >> 20))
+    if gpus is not None:
+        env["SLURM_GPUS_ON_NODE"] = str(gpus)
 
 
 class StepPreemptionDetector:
@@ -40,7 +68,7 @@ class StepPreemptionDetector:
             self._events = watch_opening([os.fsencode(f"{path}/srun") for path in os.get_exec_path()])
 
     def may_have_steps(self) -> bool:
-        return self._events is None or bool(select.select([self._events], [], [], 0)[0])
+        return is_in_job() and (self._events is None or bool(select.select([self._events], [], [], 0)[0]))
 
     def is_preempted(self) -> bool:
         """Return whether a step may have been cut short. The result is false if Slurm does not answer."""

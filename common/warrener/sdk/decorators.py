@@ -280,9 +280,9 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         They apply to `run`, and not to a call from another workflow or to `Client.submit`.
 
         Args:
-            target: Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST` or `kubernetes`.
+            target: Where jobs run: `local`, `slurm`, `sge`, `htcondor`, `kubernetes`, or a URL like `slurm+ssh://HOST`.
             batch_options: Options for every submission to the batch system, such as `--partition=long`.
-            pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
+            pilots: The maximum number of pilot jobs, or their keys, such as `{"max": 4, "cpus": 32}`.
             on: The SSH host that keeps the run, so that it continues without this machine.
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.

@@ -37,7 +37,7 @@ class Executor(futures.Executor):
             the executor is broken: the pending futures and `submit` raise `BrokenProcessPool`.
         initargs: The arguments of `initializer`.
         batch_options: Options for every submission to the batch system, such as `--partition=long`.
-        pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
+        pilots: The maximum number of pilot jobs, or their keys, such as `{"max": 4, "cpus": 32}`.
         profile: The profile of `warrener.toml` to use.
         **options: The options of `@task` for all calls, such as `cpus`, `memory`, `retries` and `cache`. `target` can
             be anything that `--target` accepts, such as `slurm+ssh://hpc`, and `name` is that of the run's workflow.

@@ -13,6 +13,7 @@ from warrener.core.errors import UnavailableError
 from warrener.targets.base import FailoverHeartbeatRecord
 from warrener.targets.host_checks import HostCommandResult, HostDiagnostics
 from warrener.targets.provider import CHECK_TIMEOUT_S
+from warrener_plugins.hpc.batch.system import BatchSystem
 from warrener_plugins.hpc.remote.diagnostics import HostInspector
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel, translate_protocol_errors
 
@@ -23,11 +24,13 @@ _REPLY_TIMEOUT_S: Final = CHECK_TIMEOUT_S + 5
 class TargetProbe:
     """Runs diagnostic queries on the host that runs a target's jobs: remotely over `channel`, or locally without one.
 
-    Every query can raise `UnavailableError` or `OSError`.
+    Local commands get the environment that `system` needs. Every query can raise `UnavailableError` or `OSError`.
     """
 
-    def __init__(self, root: Path, channel: RemoteHelperRpcChannel | None = None) -> None:
-        self._root = root
+    def __init__(
+        self, root: Path, channel: RemoteHelperRpcChannel | None = None, *, system: type[BatchSystem] | None = None
+    ) -> None:
+        self._inspector = HostInspector(root, system)
         self.channel = channel
 
     async def get_root(self) -> str:
@@ -40,8 +43,8 @@ class TargetProbe:
     async def read_active_record(self, worker: str) -> FailoverHeartbeatRecord:
         return await self._call(FailoverHeartbeatRecord, "read_active_record", worker=worker)
 
-    async def run(self, argv: Sequence[str]) -> HostCommandResult:
-        return await self._call(HostCommandResult, "run", argv=argv, timeout_s=CHECK_TIMEOUT_S)
+    async def run(self, argv: Sequence[str], stdin: str = "") -> HostCommandResult:
+        return await self._call(HostCommandResult, "run", argv=argv, stdin=stdin, timeout_s=CHECK_TIMEOUT_S)
 
     def close(self) -> None:
         if self.channel is not None:
@@ -49,9 +52,7 @@ class TargetProbe:
 
     async def _call(self, result_type: type[T], method: str, **arguments: Any) -> T:
         pending = (
-            self.channel.call(method, **arguments)
-            if self.channel
-            else getattr(HostInspector(self._root), method)(**arguments)
+            self.channel.call(method, **arguments) if self.channel else getattr(self._inspector, method)(**arguments)
         )
         try:
             result = await asyncio.wait_for(pending, _REPLY_TIMEOUT_S)

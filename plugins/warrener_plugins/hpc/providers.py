@@ -1,4 +1,4 @@
-"""The target plug-ins `slurm`, for a worker on a login node, and `ssh` and `slurm+ssh`, for a remote host."""
+"""The target plug-ins for a batch system on the worker's host, and for a remote host with or without one."""
 
 from __future__ import annotations
 
@@ -31,15 +31,17 @@ from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
 from warrener.targets.environments.host import AgentCall
-from warrener.targets.host_checks import HostCommandResult, evaluate_host
+from warrener.targets.host_checks import HostCommandResult, HostDiagnostics, evaluate_host
 from warrener.targets.provider import HOST_SUBJECT, TargetProvider
 from warrener.worker.host.site_inventory import get_site_fingerprint
 from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
+from warrener_plugins.hpc.batch.adapter_code import pack_adapter
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_script import PilotSize
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
+from warrener_plugins.hpc.batch_checks import BatchSystemChecker
+from warrener_plugins.hpc.batch_systems import BATCH_SYSTEMS, parse_templates
 from warrener_plugins.hpc.host_probe import TargetProbe
 from warrener_plugins.hpc.remote import codec, diagnostics, environment_server
 from warrener_plugins.hpc.remote.environments import RemoteEnvironmentAgents
@@ -47,9 +49,8 @@ from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelper
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 from warrener_plugins.hpc.remote.store import SshJobHost, SshOtherSites
 from warrener_plugins.hpc.remote.target import RemoteTarget
-from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_slurm_options
 
-_SLURM_SLOTS = 100
+_BATCH_SLOTS = 100
 """This is below the usual limits on one user's jobs, and is also Nextflow's default."""
 _MAX_PILOT_SLOTS = 10_000
 _MIN_RECONNECT_S = 1.0
@@ -60,11 +61,14 @@ log = structlog.get_logger(__name__)
 
 
 class _HpcTargetProvider(TargetProvider):
-    """The settings and the checks that the Slurm and SSH targets share."""
+    """The settings and the checks that the batch and SSH targets share."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         super().__init__(settings, worker)
-        self.supports_batch_options = self._uses_slurm = settings.target_address.type.startswith("slurm")
+        name = settings.target_address.batch_system
+        self._system_type = BATCH_SYSTEMS.load(name) if name else None
+        self._templates = parse_templates(self._system_type, settings.target_config) if self._system_type else {}
+        self.supports_batch_options = bool(name)
         self._batch_options = shlex.split(settings.batch_options)
         self._orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
         self._cleanups = AsyncExitStack()
@@ -76,18 +80,25 @@ class _HpcTargetProvider(TargetProvider):
     async def _get_probe(self) -> TargetProbe:
         """Return the object that runs diagnostic queries on the host that runs the jobs."""
 
+    async def _get_checker(self, facts: HostDiagnostics) -> BatchSystemChecker:
+        assert self._system_type is not None
+        system = self._system_type(self._batch_options, facts.uid, user=facts.user, templates=self._templates)
+        return BatchSystemChecker(self.settings.target_address.batch_system, system, await self._get_probe())
+
     async def check_readiness(self) -> Sequence[DoctorFinding]:
-        probe = await self._get_probe()
-        facts = await probe.get_host_facts()
-        self.default_slots = _SLURM_SLOTS if self._uses_slurm else max(2, facts.cpus)
+        facts = await (await self._get_probe()).get_host_facts()
+        findings = list(evaluate_host(facts, self.site.root, time.time()))
+        if self._system_type is None:
+            self.default_slots = max(2, facts.cpus)
+            return findings
+        checker = await self._get_checker(facts)
+        self.default_slots = _BATCH_SLOTS
         if (pilots := self.settings.pilot_config) is not None:
-            command = SlurmBatchSystem(self._batch_options).build_pilot_size_command(pilots)
-            size = command.parse(await probe.run(command.argv))
+            size = await checker.run(checker.system.build_pilot_size_command(pilots))
             if isinstance(size, PilotSize):
                 # Each core needs its next job to be waiting.
-                self.default_slots = max(_SLURM_SLOTS, min(2 * pilots.max_count * size.cpus, _MAX_PILOT_SLOTS))
-        findings = list(evaluate_host(facts, self.site.root, time.time()))
-        return [*findings, await check_sbatch(probe, self._batch_options)] if self._uses_slurm else findings
+                self.default_slots = max(_BATCH_SLOTS, min(2 * pilots.max_count * size.cpus, _MAX_PILOT_SLOTS))
+        return [*findings, *await checker.check_readiness()]
 
     async def check(self) -> Sequence[DoctorFinding]:
         await self.prepare()
@@ -106,35 +117,40 @@ class _HpcTargetProvider(TargetProvider):
             findings.append(warning("login shell", message, "make them print only in interactive shells"))
         findings += evaluate_host(facts, self.site.root, started_s)
         findings.append(_evaluate_active_worker(self.worker, record))
-        if self._uses_slurm:
-            findings += [finding async for finding in check_slurm(probe, facts.uid, self.settings.slots)]
+        if self._system_type is not None:
+            findings += await (await self._get_checker(facts)).check(self.settings.slots)
         return findings
 
     async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
-        if not self._uses_slurm:
+        if self._system_type is None:
             return []
-        findings = check_slurm_options(await self._get_probe(), job, options, self._batch_options)
-        return [finding async for finding in findings]
+        checker = await self._get_checker(await (await self._get_probe()).get_host_facts())
+        return [finding async for finding in checker.check_options(job, options)]
 
     async def run_command(self, argv: Sequence[str]) -> HostCommandResult:
         return await (await self._get_probe()).run(argv)
 
 
-class SlurmTargetProvider(_HpcTargetProvider):
-    """Submits jobs to Slurm from a login node, which shares the site's directory with the compute nodes."""
+class BatchTargetProvider(_HpcTargetProvider):
+    """Submits jobs from a login node, which shares the site's directory with the compute nodes."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
-        if settings.target != "slurm":
+        name = settings.target_address.type
+        if settings.target != name:
             raise InvalidSettingsError(
-                f"the target {settings.target} is invalid; write slurm on a login node, or slurm+ssh://HOST elsewhere"
+                f"the target {settings.target} is invalid; write {name} on a login node, or {name}+ssh://HOST elsewhere"
             )
+        BATCH_SYSTEMS.load(name)  # This explains a target that has no batch system of the same name.
         super().__init__(settings, worker)
         self._lease_dir = FailoverLeaseDirectory(self.site.failover_dir / worker, self._orphan_after_s)
 
     async def create_target(self) -> Target:
-        system = SlurmBatchSystem(self._batch_options)
+        assert self._system_type is not None
+        system = self._system_type(self._batch_options, templates=self._templates)
         inherit_all = self.settings.inherit_env or "inherit_env" not in self.settings.model_fields_set
-        runner = LocalBatchCommandRunner(inherit_all=inherit_all, inherit_credentials=self.settings.inherit_env)
+        runner = LocalBatchCommandRunner(
+            self._system_type, inherit_all=inherit_all, inherit_credentials=self.settings.inherit_env
+        )
         if (pilots := self.settings.pilot_config) is None:
             return BatchTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir)
         target = PilotTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir, config=pilots)
@@ -146,11 +162,11 @@ class SlurmTargetProvider(_HpcTargetProvider):
         return self._lease_dir
 
     async def _get_probe(self) -> TargetProbe:
-        return TargetProbe(self.site.root)
+        return TargetProbe(self.site.root, system=self._system_type)
 
 
 class SshTargetProvider(_HpcTargetProvider):
-    """Runs jobs on an SSH host, directly or through its Slurm.
+    """Runs jobs on an SSH host, directly or through its batch system.
 
     Everything shares one connection, because hosts ban clients that log in too often.
     """
@@ -191,8 +207,9 @@ class SshTargetProvider(_HpcTargetProvider):
         connect = self.build_connector(
             worker=self.worker,
             orphan_after_s=self._orphan_after_s,
-            batch_system="slurm" if self._uses_slurm else "",
+            batch_system=self._pack_adapter(),
             options=self._batch_options,
+            templates=self._templates,
             pilots=self.settings.pilot_config,
             env={},
             timeouts={},
@@ -262,9 +279,13 @@ class SshTargetProvider(_HpcTargetProvider):
 
     async def _get_probe(self) -> TargetProbe:
         if self._probe is None:
-            channel = await self._connect_worker(self.build_connector(module=diagnostics.__name__))
+            connect = self.build_connector(module=diagnostics.__name__, batch_system=self._pack_adapter())
+            channel = await self._connect_worker(connect)
             self._probe = TargetProbe(self.site.root, channel)
         return self._probe
+
+    def _pack_adapter(self) -> list[str]:
+        return pack_adapter(self._system_type) if self._system_type else []
 
     async def _connect_worker(self, connect: ChannelFactory) -> RemoteHelperRpcChannel:
         """Open a channel that the worker cannot do without. A failure is reused briefly, because every job retries."""

@@ -43,7 +43,7 @@ class ExecutorSettings(ExecutorSettingsBase):
         default=None, metadata={"help": "Options for every submission to the batch system, such as --account=lab."}
     )
     pilots: _OptionalText = field(
-        default=None, metadata={"help": "Pack jobs into at most this many Slurm jobs, such as 4 or max=4,cpus=32."}
+        default=None, metadata={"help": "Pack jobs into at most this many batch jobs, such as 4 or max=4,cpus=32."}
     )
     profile: _OptionalText = field(default=None, metadata={"help": "The profile of warrener.toml to use."})
     lease: int = field(

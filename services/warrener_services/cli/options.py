@@ -61,18 +61,22 @@ EnvOption = Annotated[
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ProfileOption = Annotated[str | None, typer.Option(metavar="NAME", help="The profile of warrener.toml to use.")]
 TargetOption = Annotated[
-    str | None, typer.Option(help="Where jobs run: local, slurm, ssh://HOST, slurm+ssh://HOST or kubernetes.")
+    str | None,
+    typer.Option(help="Where jobs run: local, slurm, sge, htcondor, ssh://HOST, slurm+ssh://HOST or kubernetes."),
 ]
 OnOption = Annotated[
     str | None,
     typer.Option(metavar="HOST", help="Keep the run on this SSH host, so that it continues without this machine."),
 ]
 BatchOptionsOption = Annotated[
-    str | None, typer.Option(metavar="TEXT", help="Options for sbatch, such as '--partition=long --account=lab'.")
+    str | None,
+    typer.Option(
+        metavar="TEXT", help="Options for sbatch, qsub or condor_submit, such as '--partition=long --account=lab'."
+    ),
 ]
 PilotsOption = Annotated[
     str | None,
-    typer.Option(metavar="N", help="Pack tasks into at most N Slurm jobs at a time. Also: max=4,cpus=32,time=2h."),
+    typer.Option(metavar="N", help="Pack tasks into at most N batch jobs at a time. Also: max=4,cpus=32,time=2h."),
 ]
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]

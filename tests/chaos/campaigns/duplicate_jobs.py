@@ -64,7 +64,7 @@ class _RecordingCommandRunner(LocalBatchCommandRunner):
     """A command runner that records the calls of `sbatch` and their results."""
 
     def __init__(self, env: Mapping[str, str]) -> None:
-        super().__init__(env)
+        super().__init__(SlurmBatchSystem, env)
         self.calls: list[BatchSystemCommand[Any]] = []
         self.answers: list[object] = []
 
@@ -123,7 +123,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
             async with asyncio.timeout(_END_TIMEOUT_S):
                 started = await start_attempt(target, site, 0)
                 if number % _COPY_EVERY == 0:
-                    await LocalBatchCommandRunner(site.env).run(connection.calls[-1])
+                    await LocalBatchCommandRunner(SlurmBatchSystem, site.env).run(connection.calls[-1])
                     self.count("manual_copies")
                 end = await wait_and_record_end(target, site, started)
         except TimeoutError:

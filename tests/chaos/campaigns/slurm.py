@@ -73,7 +73,7 @@ class BatchSite:
         return BatchTarget(
             self.directory / "attempts",
             SlurmBatchSystem(),
-            runner or LocalBatchCommandRunner(self.env),
+            runner or LocalBatchCommandRunner(SlurmBatchSystem, self.env),
             _FAST_TIMEOUTS,
             stop_poll_interval_s=0.2,
         )
@@ -95,7 +95,7 @@ class _LossyCommandRunner(LocalBatchCommandRunner):
     """A command runner that loses some responses, either before or after the command has taken effect."""
 
     def __init__(self, env: Mapping[str, str], rng: Random) -> None:
-        super().__init__(env)
+        super().__init__(SlurmBatchSystem, env)
         self._rng = rng
 
     async def run(self, command: BatchSystemCommand[T]) -> T:
@@ -217,15 +217,17 @@ class _SlurmCampaign(TrialRecorder):
         await wait_until((site.directory / "batches").exists)
         for batch_dir in await wait_until(lambda: list(JobArrayFileStore(site.directory / "batches").iter_batches())):
             await asyncio.sleep(rng.uniform(0, 2))
-            await LocalBatchCommandRunner(site.env).run(SlurmBatchSystem().build_submit_command(batch_dir.batch))
+            await LocalBatchCommandRunner(SlurmBatchSystem, site.env).run(
+                SlurmBatchSystem().build_submit_command(batch_dir.batch)
+            )
 
     async def _cancel_manually(self, site: BatchSite, rng: Random) -> None:
         await asyncio.sleep(rng.uniform(0.5, 5))
-        rows = await LocalBatchCommandRunner(site.env).run(SlurmBatchSystem().build_status_command())
+        rows = await LocalBatchCommandRunner(SlurmBatchSystem, site.env).run(SlurmBatchSystem().build_status_command())
         names = {batch_dir.batch.name for batch_dir in JobArrayFileStore(site.directory / "batches").iter_batches()}
         if not isinstance(rows, JobStatusUnknown) and (ours := [row for row in rows if row.member.batch in names]):
             row = rng.choice(ours)
-            await LocalBatchCommandRunner(site.env).run(
+            await LocalBatchCommandRunner(SlurmBatchSystem, site.env).run(
                 SlurmBatchSystem().build_cancel_command({row.batch_id: [row.member.index_in_batch]})
             )
 
@@ -269,7 +271,9 @@ class _SlurmCampaign(TrialRecorder):
 async def _resume_node(env: Mapping[str, str]) -> None:
     """Resume the node. A controller that has forgotten jobs reuses their IDs, and then drains the node."""
     back = ("scontrol", "update", "NodeName=n1", "State=RESUME")
-    await LocalBatchCommandRunner(env).run(BatchSystemCommand(back, lambda answer: answer, timeout_s=5))
+    await LocalBatchCommandRunner(SlurmBatchSystem, env).run(
+        BatchSystemCommand(back, lambda answer: answer, timeout_s=5)
+    )
 
 
 def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end: bool) -> str:
@@ -320,7 +324,9 @@ async def _check_for_leftovers(campaign: _SlurmCampaign) -> None:
     sites = str(campaign.directory / "sites").encode()
 
     async def rest() -> list[str]:
-        rows = await LocalBatchCommandRunner(campaign.slurm.env).run(SlurmBatchSystem().build_status_command())
+        rows = await LocalBatchCommandRunner(SlurmBatchSystem, campaign.slurm.env).run(
+            SlurmBatchSystem().build_status_command()
+        )
         if isinstance(rows, JobStatusUnknown):
             return [rows.reason]
         waiting = [row for row in rows if row.phase in ("waiting", "held")]

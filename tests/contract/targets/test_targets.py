@@ -21,6 +21,8 @@ from warrener.config.settings import Settings
 from warrener.model.pilots import PilotConfig
 from warrener.targets.local import LocalTarget
 from warrener.targets.sandbox import Sandbox
+from warrener_plugins.hpc.batch.adapter_code import pack_adapter
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 
 
 @asynccontextmanager
@@ -106,7 +108,7 @@ async def open_ssh(directory: Path, **overrides: Any) -> AsyncIterator[TargetTes
 async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
     env = (await asyncio.to_thread(get_shared_slurm)).env
     quick = {"timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1, "options": [], "env": env}
-    async with open_ssh(directory, batch_system="slurm", **quick) as testbed:
+    async with open_ssh(directory, batch_system=pack_adapter(SlurmBatchSystem), **quick) as testbed:
         yield testbed
 
 

@@ -405,4 +405,4 @@ def test_run_suggests_pilots_and_then_summarizes_them(project: Project) -> None:
     assert "--pilots" not in project.run(*run, "ssh://HPC")
     assert project.run(*run, CLUSTER).count("add --pilots 4") == 1
     output = project.run(*run, CLUSTER, "--pilots", "max=1,idle=20s")
-    assert ("Pilots: 1 Slurm job, 20 tasks, cores " in output, "note:" in output) == (True, False)
+    assert ("Pilots: 1 batch job, 20 tasks, cores " in output, "note:" in output) == (True, False)

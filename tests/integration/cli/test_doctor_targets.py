@@ -21,7 +21,7 @@ from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.host_checks import HostDiagnostics, evaluate_host
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
-from warrener_plugins.hpc.slurm_checks import evaluate_slurm_config
+from warrener_plugins.hpc.batch.slurm_limits import evaluate_slurm_config
 from warrener_services.cli.doctor import targets as checks
 
 

@@ -88,7 +88,7 @@ class InterceptingRunner(LocalBatchCommandRunner):
     def __init__(
         self, env: Mapping[str, str], instead: Callable[[BatchSystemCommand[Any]], HostCommandResult | None]
     ) -> None:
-        super().__init__(env)
+        super().__init__(SlurmBatchSystem, env)
         self._instead = instead
 
     async def run(self, command: BatchSystemCommand[Any]) -> Any:
@@ -121,12 +121,17 @@ async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_sit
         gone.directory.mkdir(parents=True)
         directories = JobArrayFileStore(Path(gone.directory.parent))
         directories.record_submitted(
-            name, (await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(gone))).id
+            name,
+            (
+                await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+                    SlurmBatchSystem().build_submit_command(gone)
+                )
+            ).id,
         )
         directories.remove(name)
 
     async def held() -> set[str]:
-        rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        rows = await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(SlurmBatchSystem().build_status_command())
         assert not isinstance(rows, JobStatusUnknown)
         return {row.member.batch for row in rows if row.phase == "held"}
 
@@ -174,7 +179,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
         line = f"\n{number}_0|PENDING|PartitionTimeLimit||{stored.batch.name}"
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
     same_name = submit("--array=0", f"--job-name={stored.batch.job_name}", f"--chdir={stored.batch.directory}")
-    rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+    rows = await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.reason == "PartitionTimeLimit"]
     await target.kill(started, "cancelled")
     await wait_for_end(target, started)
@@ -201,7 +206,9 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, make_tar
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until_running(target, started)
     (stored,) = target._store.iter_batches()
-    await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+        SlurmBatchSystem().build_submit_command(stored.batch)
+    )
     await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "0.log"))
     for _ in range(3):
         seen = await target.poll([started], 2 * FAST_TIMEOUTS.report_wait_s)
@@ -215,7 +222,9 @@ async def test_later_worker_cancels_requeued_duplicate_that_ran_the_attempt(slur
     first = make_target(options=["--hold"])
     started = await start_job(first, job("true"))
     (stored,) = first._store.iter_batches()
-    copy = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    copy = await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+        SlurmBatchSystem().build_submit_command(stored.batch)
+    )
     get_state = partial(slurm.run, "squeue", "-h", "-t", "all", "-o", "%T", "-j", copy.id)
     slurm.run("scontrol", "release", copy.id)
     await wait_for_end(first, started)
@@ -347,7 +356,9 @@ async def test_attempt_reported_lost_before_start_never_starts(slurm, make_targe
     assert isinstance(await wait_for_end(target, started), JobLost)
     (row,) = [
         row
-        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+            SlurmBatchSystem().build_status_command()
+        )
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
@@ -395,7 +406,9 @@ async def test_prolog_failure_loses_only_affected_attempt(job, tmp_path) -> None
         assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == [0, 0]
         for start in started:
             await target.clean_up(start)
-        poll = partial(LocalBatchCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
+        poll = partial(
+            LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run, SlurmBatchSystem().build_status_command()
+        )
         await wait_until(
             poll, lambda rows: all(row.phase == "ended" for row in rows)
         )  # Slurm completes a job only after the job has written its result.
@@ -489,7 +502,9 @@ async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
     assert not lost
     assert not [
         row
-        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+            SlurmBatchSystem().build_status_command()
+        )
         if row.phase == "waiting"
     ]
 
@@ -560,7 +575,7 @@ class OutOfMemoryRunner(LocalBatchCommandRunner):
 
 @pytest.mark.parametrize("runner", [LocalBatchCommandRunner, OutOfMemoryRunner])
 async def test_slurm_is_asked_whether_a_failed_job_ran_out_of_memory(slurm, make_target, job, runner) -> None:
-    target = make_target(runner=runner(slurm.env))
+    target = make_target(runner=runner(SlurmBatchSystem, slurm.env))
     result = await wait_for_end(target, await start_job(target, job("false")))
     assert (result.exit_code, result.error, result.out_of_memory) == (1, None, runner is OutOfMemoryRunner)
 
@@ -574,7 +589,7 @@ async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart
     slurm.run("scancel", "--user=root")
     result = await wait_for_end(first, started)
     assert "was cancelled in the batch system" in result.error
-    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
+    assert await wait_for_end(make_target(runner=StaleControllerRunner(SlurmBatchSystem, slurm.env)), started) == result
 
 
 async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, make_target, job) -> None:
@@ -582,12 +597,16 @@ async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm
     started = await start_job(first, job("true"))
     await first.kill(started, "cancelled")
     await wait_for_end(first, started)
-    assert (await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started)).never_started
+    assert (
+        await wait_for_end(make_target(runner=StaleControllerRunner(SlurmBatchSystem, slurm.env)), started)
+    ).never_started
 
 
 async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, make_target, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
-    first = make_target(runner=LocalBatchCommandRunner(wrap_commands(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    first = make_target(
+        runner=LocalBatchCommandRunner(SlurmBatchSystem, wrap_commands(tmp_path / "bin", slurm.env, sbatch=hangs))
+    )
     started = await start_job(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
@@ -611,7 +630,7 @@ async def test_replaced_worker_records_no_final_state(slurm, make_target, job, t
 
 
 async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, make_target, job, tmp_path) -> None:
-    target = make_target(runner=StaleControllerRunner(slurm.env))
+    target = make_target(runner=StaleControllerRunner(SlurmBatchSystem, slurm.env))
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
@@ -658,7 +677,7 @@ async def test_site_banners_around_command_output_are_ignored(slurm, make_target
         tmp_path / "bin", slurm.env, **{command: noisy.format(f"/usr/bin/{command}") for command in commands}
     )
     slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
-    target = make_target(runner=LocalBatchCommandRunner(env))
+    target = make_target(runner=LocalBatchCommandRunner(SlurmBatchSystem, env))
     started = await start_job(target, job(*shell("sleep 1; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
@@ -679,7 +698,7 @@ async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:
     }
     query = BatchSystemCommand(("squeue",), lambda answer: answer, timeout_s=1)
     async with asyncio.timeout(20):
-        assert (await LocalBatchCommandRunner(env).run(query)).code is None
+        assert (await LocalBatchCommandRunner(SlurmBatchSystem, env).run(query)).code is None
     await wait_until(lambda: not is_alive(int(read_text_or_empty(tmp_path / "pid"))))
 
 
@@ -691,7 +710,7 @@ async def test_status_query_ignores_logname_variable(slurm, job, tmp_path, monke
 
 
 async def test_attempt_is_postponed_if_sbatch_is_missing(make_target, job) -> None:
-    answer = await make_target(runner=LocalBatchCommandRunner({"PATH": "/nowhere"})).start(
+    answer = await make_target(runner=LocalBatchCommandRunner(SlurmBatchSystem, {"PATH": "/nowhere"})).start(
         REF, job("true"), metadata="note"
     )
     assert isinstance(answer, JobPostponed)

@@ -32,6 +32,7 @@ from warrener.targets.base import (
     Target,
 )
 from warrener.targets.host_checks import HostCommandResult
+from warrener_plugins.hpc.batch.adapter_code import pack_adapter
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
@@ -83,7 +84,7 @@ class LostResponseRunner(LocalBatchCommandRunner):
     """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm receives it."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
-        super().__init__(env)
+        super().__init__(SlurmBatchSystem, env)
         self.submitted, self._arrives = 0, arrives
         self.has_lost = asyncio.Event()
 
@@ -137,7 +138,9 @@ async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path
     started = await start_job(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
     (stored,) = target._store.iter_batches()
-    await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+        SlurmBatchSystem().build_submit_command(stored.batch)
+    )
     assert (await wait_for_end(target, started)).exit_code == 0
     await wait_until(lambda: "is already claimed by another job" in (batch / "0.log").read_text())
     assert (await read_output(target, started))["stdout"] == "1\n"
@@ -240,7 +243,9 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     await wait_until(get_progress_message, lambda args: "is held in Slurm (JobHeldUser)" in args)
     (row,) = [
         row
-        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+        for row in await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(
+            SlurmBatchSystem().build_status_command()
+        )
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
@@ -251,7 +256,8 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
 
 async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServer, slurm, job, tmp_path) -> None:
     text = {
-        "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
+        "root": str(tmp_path / "site"), "batch_system": pack_adapter(SlurmBatchSystem),
+        "options": ["--hold"], "env": slurm.env,
         "timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1,
     }  # fmt: skip
     target = make_remote_target(sshd.client, sshd.port, text)
@@ -259,7 +265,7 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
     await wait_for(target, started, "is held in Slurm")
     sshd.drop_connections()
     sshd.start()
-    rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
+    rows = await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not isinstance(rows, JobStatusUnknown)
     slurm.run("scontrol", "release", next(row.batch_id for row in rows if row.phase in ("waiting", "held")))
     await wait_for_end(target, started)

@@ -72,7 +72,7 @@ class ClusterUser:
             await asyncio.to_thread(subprocess.run, chown, check=False)
         script = command.stdin.replace(sys.executable, str(self._account.python))
         wrapped = replace(command, argv=self._account.wrap_command(*command.argv), stdin=script)
-        return await LocalBatchCommandRunner(self._slurm.env).run(wrapped)
+        return await LocalBatchCommandRunner(SlurmBatchSystem, self._slurm.env).run(wrapped)
 
     def make_job(self, script: str, **fields: Any) -> Job:
         return Job(["bash", "-c", script], self.directory, **fields)
@@ -220,7 +220,7 @@ async def test_time_limit_is_kept_if_another_partition_allows_it(slurm, partitio
     row = BatchJobStatus(JobArrayMember("a", 0), "7", "7_0", "waiting", "PENDING", "PartitionTimeLimit")
     try:
         command = SlurmBatchSystem([f"--partition={partitions}"]).build_partition_check_command(batch, row)
-        assert await LocalBatchCommandRunner(slurm.env).run(command) is is_allowed
+        assert await LocalBatchCommandRunner(SlurmBatchSystem, slurm.env).run(command) is is_allowed
     finally:
         slurm.run("scontrol", "delete", "PartitionName=tiny")
 

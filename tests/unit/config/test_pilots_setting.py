@@ -55,7 +55,7 @@ def test_error_names_the_source_and_the_key(text: str, message: str) -> None:
 @pytest.mark.parametrize("target", ["local", "ssh://hpc", "kubernetes"])
 def test_other_targets_ignore_the_setting_and_reject_the_flag(target: str) -> None:
     assert apply_target_flags(Settings.read(target="slurm", pilots="4"), target).pilot_config is None
-    with pytest.raises(InvalidSettingsError, match="--pilots works only on Slurm"):
+    with pytest.raises(InvalidSettingsError, match="--pilots needs a batch system"):
         apply_target_flags(Settings.read(), target, pilots=4)
 
 

@@ -8,14 +8,14 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.targets.provider import LocalTargetProvider
 from warrener.worker.targets import create_provider
-from warrener_plugins.hpc.providers import SlurmTargetProvider, SshTargetProvider
+from warrener_plugins.hpc.providers import BatchTargetProvider, SshTargetProvider
 
 
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
         ({}, LocalTargetProvider),
-        ({"target": "slurm"}, SlurmTargetProvider),
+        ({"target": "slurm"}, BatchTargetProvider),
         ({"target": "ssh://hpc/scratch"}, SshTargetProvider),
         ({"target": "slurm+ssh://hpc/scratch"}, SshTargetProvider),
     ],

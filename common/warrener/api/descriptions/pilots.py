@@ -18,11 +18,11 @@ _SHORT_JOB_MINUTES = 5
 
 
 def format_pilot_totals(pilots: Sequence[PilotView]) -> str:
-    """Format the totals of some pilots, such as `2 Slurm jobs, 400 tasks, cores 93 % busy`."""
+    """Format the totals of some pilots, such as `2 batch jobs, 400 tasks, cores 93 % busy`."""
     tasks = sum(pilot.tasks for pilot in pilots)
     total_cpu_s = sum(pilot.cpus * pilot.elapsed_s for pilot in pilots)
     busy = sum(pilot.busy * pilot.cpus * pilot.elapsed_s for pilot in pilots) / (total_cpu_s or 1)
-    return f"{_count(len(pilots), 'Slurm job')}, {_count(tasks, 'task')}, cores {100 * busy:.0f} % busy"
+    return f"{_count(len(pilots), 'batch job')}, {_count(tasks, 'task')}, cores {100 * busy:.0f} % busy"
 
 
 def format_pilot(pilot: PilotView) -> str:
@@ -47,6 +47,6 @@ def is_short_job(task: TaskView) -> bool:
 def format_pilot_hint(option: str) -> str:
     """Return the note for a run with many short jobs. `option` turns pilots on, such as `--pilots 4`."""
     return (
-        f"note: many tasks of this run took less than {_SHORT_JOB_MINUTES} min, and each was a Slurm job of its own. "
+        f"note: many tasks of this run took less than {_SHORT_JOB_MINUTES} min, and each was a batch job of its own. "
         f"To run them in a few pilot jobs and wait less in the queue, add {option}"
     )

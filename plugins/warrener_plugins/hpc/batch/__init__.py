@@ -1,11 +1,16 @@
-"""A target that submits jobs to the batch system Slurm.
+"""A target that submits jobs to a batch system.
 
 The worker runs on a login node, which shares the attempt directories with the compute nodes. Attempts are submitted in
 batches (job arrays), and each element of a batch is called a member.
 
 target.py               `BatchTarget`, which combines the modules below
 base.py                 the types of commands and their results
-slurm.py                builds Slurm's commands and parses their output
+system.py               `BatchSystem`, the interface of the adapters that build commands and parse their output
+slurm.py                the adapter for Slurm; `slurm_limits.py` checks a cluster's configuration
+sge.py                  the adapter for Grid Engine
+htcondor.py             the adapter for HTCondor
+command_output.py       the parsing that adapters share
+adapter_code.py         carries an adapter to an SSH host
 command_runner.py       runs the batch system's commands, with rate limits
 attempt_starter.py      assigns attempts to batches, and avoids nodes on which a task was lost
 submitter.py            groups attempts into batches and submits them

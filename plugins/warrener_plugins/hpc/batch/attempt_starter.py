@@ -20,13 +20,12 @@ from warrener.targets import attempt_creation
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
-from warrener_plugins.hpc.batch.base import BatchSubmitRejected, JobArray, JobArrayMember
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
+from warrener_plugins.hpc.batch.base import BatchCommandRunner, BatchSubmitRejected, JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import prepare_end_event_path, try_block_start
 from warrener_plugins.hpc.batch.submitter import JobArraySubmitter, SubmitOutcome
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 _MAX_TRACKED_TASKS: Final = 1000
 _MAX_NODES_PER_TASK: Final = 5
@@ -73,7 +72,7 @@ class BatchAttemptStarter:
     def __init__(
         self,
         attempts: Path,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         submitter: JobArraySubmitter,
         store: JobArrayFileStore,
         *,
@@ -140,8 +139,8 @@ class BatchAttemptStarter:
         """Submit an attempt, excluding the nodes that lost earlier attempts of its task unless no other node fits."""
         directory = self._attempts / ref.file_name
         avoided = self._excluded_nodes.get_nodes(ref.task)
-        await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
         resource_options = tuple(self._system.build_resource_options(job))
+        await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
         attempt = AttemptToSubmit(
             directory, resource_options, bool(job.secrets), job.name, ref.run, self._system.get_reduced_time_s(job)
         )
@@ -156,11 +155,9 @@ class BatchAttemptStarter:
     async def reduce_time_limits(self, runner: BatchCommandRunner) -> None:
         """Remove the time that was added to the timeout from the batches that cannot start because of it."""
         for name, batch in list(self._reducible.items()):
-            row = next(filter(self._system.blames_time_limit, self._queue.get_batch_statuses(name)), None)
-            if row is None or batch.reduced_time_s is None:
-                continue
-            check = self._system.build_partition_check_command(batch, row)
-            if (check is not None and await runner.run(check)) or await self.is_fenced():
+            rows = list(self._queue.get_batch_statuses(name))
+            row = await self._system.find_job_over_time_limit(batch, rows, runner)
+            if row is None or batch.reduced_time_s is None or await self.is_fenced():
                 continue
             await asyncio.to_thread(self._store.mark_time_reduced, name)
             if await runner.run(self._system.build_time_limit_command(row, batch.reduced_time_s)):

@@ -1,18 +1,18 @@
 """The types of batch system commands and their results.
 
 A batch is a group of attempts that is submitted with one command. Its members are numbered from 0 and differ only in
-the attempt that they run. A batch has a unique name, which is the last component of its jobs' working directory. Jobs
-are recognized by that directory, because sites and users may rename them.
+the attempt that they run. A batch has a unique name, which is the last component of its jobs' working directory. An
+adapter recognizes jobs by that name.
 
 A batch's ID is a number. If the batch was sent to a named cluster, the ID has the form `NUMBER;CLUSTER`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from warrener.targets.base import JobStatusUnknown
 from warrener.targets.host_checks import HostCommandResult
@@ -33,6 +33,21 @@ class BatchSystemCommand(Generic[T]):
     """The rate limit that applies: `query` for queries to the controller, `update` for updates, or empty for none."""
     unset_env: Collection[str] = ()
     """The environment variables that the command must not inherit."""
+    files: Mapping[PurePath, str] = field(default_factory=dict)
+    """The files to write first, such as the script of a system that cannot read one from standard input."""
+    env_for: JobArray | None = None
+    """The batch whose jobs get the command's environment through a private file.
+
+    Many systems can pass it on themselves, but then show it to all users.
+    """
+
+
+class BatchCommandRunner(Protocol):
+    """Runs commands on a host where the batch system's tools are available."""
+
+    async def run(self, command: BatchSystemCommand[T]) -> T:
+        """Run a command and return its parsed result."""
+        ...
 
 
 def get_cluster(batch_id: str) -> str:
@@ -49,9 +64,10 @@ class JobArray:
         directory: The directory with the batch's files.
         size: The number of members.
         command: The shell command that runs one member.
-        resource_options: The options from `SlurmBatchSystem.build_resource_options`.
+        resource_options: The options from `BatchSystem.build_resource_options`.
         job_name: The name under which users see the jobs in the batch system.
         reduced_time_s: The time limit to request instead if the one in `resource_options` is not allowed.
+        is_time_reduced: Whether to request that limit.
     """
 
     name: str
@@ -61,6 +77,7 @@ class JobArray:
     resource_options: Sequence[str] = ()
     job_name: str = "warrener"
     reduced_time_s: float | None = None
+    is_time_reduced: bool = False
 
 
 class BatchSubmitAccepted(NamedTuple):
@@ -105,7 +122,8 @@ class JobArrayMember(NamedTuple):
     index_in_batch: int
 
 
-TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure"]
+TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure", "parked"]
+"""A `parked` job has failed, but stays in the batch system until it is cancelled."""
 BatchJobPhase = Literal["waiting", "held", "running", "suspended", "ended"]
 PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held"})
 STARTED_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"running", "suspended"})

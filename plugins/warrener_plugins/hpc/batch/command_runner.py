@@ -3,62 +3,83 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import re
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final, Protocol, TypeVar
+from pathlib import Path, PurePath
+from typing import Final, TypeVar
 
 import structlog
 
 from warrener.formats.redaction import is_credential_variable
-from warrener.targets.host_checks import HostCommandResult, get_base_env, run_command
-from warrener_plugins.hpc.batch.base import BatchSystemCommand
-from warrener_plugins.hpc.batch.slurm import build_slurm_env
+from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult, get_base_env, run_command
+from warrener_plugins.hpc.batch.base import BatchCommandRunner, BatchSystemCommand
+from warrener_plugins.hpc.batch.compute_node_script import ENVIRONMENT_FILE
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 T = TypeVar("T")
-_CLUSTER_ENV_PATTERN: Final = re.compile(
+_NEEDED_VARIABLES: Final = (
     r"PATH|HOME|USER|LOGNAME|LANG|TMPDIR|LD_LIBRARY_PATH|LOADEDMODULES|_LMFILES_|BASH_ENV"
-    r"|(?:SLURM_|SBATCH_|BASH_FUNC_|_*MODULE|_*LMOD_|_ModuleTable).*"
+    r"|(?:BASH_FUNC_|_*MODULE|_*LMOD_|_ModuleTable).*"
 )
-"""The variables that Slurm, environment modules and a Python from a module need."""
+"""The variables that environment modules and a Python from a module need."""
+_JOB_VARIABLES: Final = r"TMPDIR|TMP|TEMP|HOSTNAME|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL"
+"""The variables that describe a job's node in any batch system."""
 SLOWDOWN_DURATION_S: Final = 600.0
 
 log = structlog.get_logger(__name__)
-
-
-class BatchCommandRunner(Protocol):
-    """Runs commands on a host where the batch system's tools are available."""
-
-    async def run(self, command: BatchSystemCommand[T]) -> T:
-        """Run a command and return its parsed result."""
-        ...
 
 
 class LocalBatchCommandRunner:
     """Runs commands on this host with the environment of this process, except for Warrener's own variables.
 
     Args:
+        system: The batch system that the commands belong to.
         env: Additional environment variables.
-        inherit_all: If false, commands and their jobs inherit only what Slurm and environment modules need.
+        inherit_all: If false, commands and their jobs inherit only what that system and environment modules need.
         inherit_credentials: If false, they do not inherit other variables that appear to be credentials.
     """
 
     def __init__(
-        self, env: Mapping[str, str] | None = None, *, inherit_all: bool = True, inherit_credentials: bool = True
+        self,
+        system: type[BatchSystem],
+        env: Mapping[str, str] | None = None,
+        *,
+        inherit_all: bool = True,
+        inherit_credentials: bool = True,
     ) -> None:
-        found = get_base_env(inherit_all=True)
+        needed = re.compile(f"{_NEEDED_VARIABLES}|{system.needed_variables}")
         kept = {
             name: value
-            for name, value in found.items()
-            if _CLUSTER_ENV_PATTERN.fullmatch(name)
+            for name, value in get_base_env(inherit_all=True).items()
+            if needed.fullmatch(name)
             or (inherit_all and (inherit_credentials or not is_credential_variable(name, value)))
         }
-        self._env = build_slurm_env(kept | dict(env or {}))
+        self._env = system.prepare_env(kept | dict(env or {}))
+        self._job_variables = re.compile(f"{_JOB_VARIABLES}|{system.job_variables}")
 
     async def run(self, command: BatchSystemCommand[T]) -> T:
         env = {name: value for name, value in self._env.items() if name not in command.unset_env}
+        files = dict(command.files)
+        if command.env_for is not None:
+            inherited = {name: value for name, value in env.items() if not self._job_variables.fullmatch(name)}
+            files[command.env_for.directory / ENVIRONMENT_FILE] = json.dumps(inherited)
+        if files:
+            try:
+                await asyncio.to_thread(_write_private_files, files)
+            except OSError as error:
+                return command.parse(HostCommandResult(NOT_STARTED_EXIT_CODE, stderr=f"cannot write a file: {error}"))
         return command.parse(await run_command(command.argv, env, command.timeout_s, command.stdin))
+
+
+def _write_private_files(files: Mapping[PurePath, str]) -> None:
+    for path, text in files.items():
+        with open_directory(Path(path.parent)) as dir_fd:
+            write_atomically(dir_fd, path.name, os.fsencode(text), sync=True)
 
 
 class RateLimiter:

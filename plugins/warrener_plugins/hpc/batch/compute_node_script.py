@@ -24,6 +24,9 @@ import time
 SECRETS_TIMEOUT_S = 600.0
 POLL_S = 0.2
 SECRETS_TERMINATOR = b"\0\0"
+NODE_VARIABLE = "WARRENER_BATCH_NODE"
+ENVIRONMENT_FILE = "environment.json"
+"""The file in a batch's directory with the variables that its jobs inherit, unless the batch system passes them on."""
 
 
 def claim_attempt(directory: str, owner: str) -> bool:
@@ -100,9 +103,11 @@ def main(batch: str, index: str, job: str) -> None:
         description = json.load(file)
     directory, has_secrets = description["members"][int(index)]
     os.chdir(directory)
-    if not claim_attempt(
-        ".", f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()
-    ):
+    node = os.environ.pop(NODE_VARIABLE, "")
+    if os.path.exists(environment := os.path.join(batch, ENVIRONMENT_FILE)):
+        with open(environment, "rb") as file:
+            os.environ.update(json.load(file))
+    if not claim_attempt(".", f"{os.path.basename(batch)} {index} {job} {node}".strip()):
         sys.stderr.write(f"job {job}: {directory} is already claimed by another job, or was withdrawn\n")
         sys.exit(1 if os.stat("owner").st_size else 0)  # A job whose cancellation is on its way has not failed.
     set_stdin(announce_start(has_secrets=has_secrets))

@@ -4,6 +4,7 @@
     <batch>/submitted     the job ID from the batch system; missing while the submission is unconfirmed
     <batch>/<index>.log   the error output of the batch system and of the runner for one member
     <batch>/time-reduced  exists if the members have no time beyond their timeout
+    <batch>/environment.json, <batch>/job.sh  the jobs' variables and script, if the batch system does not keep them
     job-ids               names and IDs of recent batches, because a restarted controller may requeue finished jobs
     bin/                  the scripts for the nodes, named after the digest of their content and never modified
 
@@ -195,7 +196,7 @@ class JobArrayFileStore:
                 shutil.rmtree(self._directory / name, ignore_errors=True)
 
     def mark_time_reduced(self, name: str) -> None:
-        """Tell a batch's members that they must finish within their timeout. If that fails, Slurm stops them."""
+        """Tell a batch's members that they must finish within their timeout. If not, they are just killed."""
         with contextlib.suppress(OSError), open_directory(self._directory / name) as dir_fd:
             write_atomically(dir_fd, "time-reduced", b"")
 

@@ -15,16 +15,24 @@ from itertools import islice
 import structlog
 
 from warrener.targets.base import JobStatusUnknown
-from warrener_plugins.hpc.batch.base import PENDING_PHASES, BatchJobStatus, JobArrayMember, get_cluster
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
+from warrener_plugins.hpc.batch.base import (
+    PENDING_PHASES,
+    BatchCommandRunner,
+    BatchJobStatus,
+    JobArrayMember,
+    get_cluster,
+)
 from warrener_plugins.hpc.batch.job_array_files import MAX_REMEMBERED_IDS
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 log = structlog.get_logger(__name__)
 
 _MAX_CANCEL_TRIES = 5
 _MAX_ARRAYS_PER_CANCEL = 100
+_MAX_REASON_QUERIES = 3
+"""For how many waiting arrays the reason is requested after one query of the job list."""
+_REASON_LIFETIME_POLLS = 10
 
 
 class BatchQueueCache:
@@ -35,7 +43,7 @@ class BatchQueueCache:
 
     def __init__(
         self,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings,
         on_refresh: Callable[[], Awaitable[None]],
@@ -59,6 +67,8 @@ class BatchQueueCache:
         """The number of queries so far, including failed ones."""
         self._history: dict[str, Mapping[JobArrayMember, BatchJobStatus]] = {}
         """Accounting history by batch ID. It is cleared by the next successful query."""
+        self._reasons: dict[tuple[str, str], tuple[str, int]] = {}
+        """Why the members with a batch ID and a state cannot start, and the `poll_count` at which to ask again."""
         self._refresh_at_s = 0.0
         self._debounce_until_s = float("inf")
         self._refresh_task: asyncio.Task[None] | None = None
@@ -176,11 +186,12 @@ class BatchQueueCache:
             answer = await self._runner.run(self._system.build_status_command(cluster))
             if isinstance(answer, JobStatusUnknown):
                 self._failing_since = self._failing_since if self.error else started_at
-                self.error = f"Slurm has not responded since {self._failing_since}: {answer.reason}"
+                self.error = f"{self._system.title} has not responded since {self._failing_since}: {answer.reason}"
                 self.poll_count += 1
                 log.warning("cannot query the batch system, its jobs keep running", reason=answer.reason)
                 return
             rows += answer
+        rows = await self._add_reasons(rows)
         self.poll_count += 1
         batches: defaultdict[str, defaultdict[int, list[BatchJobStatus]]] = defaultdict(lambda: defaultdict(list))
         for row in rows:
@@ -191,6 +202,27 @@ class BatchQueueCache:
         self._history.clear()
         self._prune_ids()
         await self._on_refresh()
+
+    async def _add_reasons(self, rows: Sequence[BatchJobStatus]) -> list[BatchJobStatus]:
+        """Ask why our jobs are parked or still waiting, if the batch system needs a further command for that."""
+        waiting = {
+            (row.batch_id, row.native_state): row
+            for row in rows
+            if row.phase == "waiting" and self.has_id(row.member.batch, row.batch_id)
+        }
+        # Most jobs start before the next query, so they get that long.
+        self._reasons = {key: self._reasons.get(key, ("", self.poll_count + 1)) for key in waiting}
+        due = [key for key, (_, poll_count) in self._reasons.items() if poll_count <= self.poll_count]
+        due.sort(key=lambda key: self._reasons[key][1])
+        parked = [key for key, row in waiting.items() if row.termination_cause and not self._reasons[key][0]]
+        for key in {*parked, *due[:_MAX_REASON_QUERIES]}:
+            if command := self._system.build_reason_command(waiting[key]):
+                self._reasons[key] = await self._runner.run(command), self.poll_count + _REASON_LIFETIME_POLLS
+        reasons = {key: reason for key, (reason, _) in self._reasons.items() if reason}
+        return [
+            row._replace(reason=reason) if (reason := reasons.get((row.batch_id, row.native_state))) else row
+            for row in rows
+        ]
 
 
 def filter_pending(rows: Iterable[BatchJobStatus]) -> list[BatchJobStatus]:

@@ -35,6 +35,7 @@ if not __package__:
 
 from warrener.core.system.process_settings import read_inherited_settings, restrict_cpus, set_process_title
 from warrener.core.system.supervision import set_subreaper
+from warrener.runner import slurm
 from warrener.runner.batch import PilotJobRunner
 from warrener.runner.factory import can_run_another, create_runner
 from warrener.runner.files import (
@@ -49,21 +50,16 @@ from warrener.runner.files import (
     write_atomically,
 )
 from warrener.runner.processes import RECEIVED_SIGNALS, send_signal, set_up_process
-from warrener.runner.slurm import StepPreemptionDetector, kill_pilot_leftovers
 from warrener_plugins.hpc.batch import compute_node_script
 
+CPU_VARIABLES = "WARRENER_BATCH_CPU_VARIABLES"
+"""The variable that names those in which the batch system gives a job's number of cores, separated by commas."""
 _MIN_POLL_S = 0.05
 _MAX_POLL_S = 2.0
 _USAGE_INTERVAL_S = 10.0
 _PAUSE_S = compute_node_script.SECRETS_TIMEOUT_S
 """For how long a pilot takes no attempts after it has lost one for a reason that would also apply to the next."""
-_GPU_VARIABLES = (
-    "SLURM_JOB_GPUS",
-    "CUDA_VISIBLE_DEVICES",
-    "ROCR_VISIBLE_DEVICES",
-    "GPU_DEVICE_ORDINAL",
-    "ZE_AFFINITY_MASK",
-)
+_GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "ZE_AFFINITY_MASK")
 
 
 class PilotSize(NamedTuple):
@@ -144,14 +140,13 @@ class Pilot:
         self._queue = queue
         self._attempts = attempts
         self._idle_s = idle_s
-        # Slurm may grant more cores than were requested, or less time.
-        time_s = min(size.time_s, float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time())
-        self._size = size._replace(cpus=int(os.environ.get("SLURM_CPUS_ON_NODE", size.cpus)), time_s=time_s)
+        cpus, time_s = slurm.get_granted(size.cpus, size.time_s)
+        self._size = size._replace(cpus=cpus, time_s=time_s)
         self._directory = Path.cwd()
         self._owner = f"{self._directory.name} {read_text('owner').partition(' ')[2]}"
         self._wakeup = set_up_process()
         set_subreaper(enabled=False)
-        self._preemption = StepPreemptionDetector()
+        self._preemption = slurm.StepPreemptionDetector()
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
         self._idle: dict[int, _RunningJob] = {}
@@ -326,19 +321,17 @@ class Pilot:
     def _restrict_to_share(self, job: _RunningJob) -> None:
         """Make this process look like a batch job that has only one attempt's resources."""
         env = os.environ
-        cpus = str(len(job.cores))
-        if env.get("OMP_NUM_THREADS", "") in (env.get("SLURM_CPUS_PER_TASK"), str(self._size.cpus)):
-            env["OMP_NUM_THREADS"] = cpus
-        env.update(SLURM_CPUS_PER_TASK=cpus, SRUN_CPUS_PER_TASK=cpus, SLURM_CPUS_ON_NODE=cpus)
-        env.update(SLURM_JOB_CPUS_PER_NODE=cpus, SLURM_OVERLAP="1")
-        env.pop("SLURM_TRES_PER_TASK", None)
-        if memory_bytes := job.request.need.memory_bytes:
-            env.pop("SLURM_MEM_PER_CPU", None)
-            env["SLURM_MEM_PER_NODE"] = str(max(1, memory_bytes >> 20))
-        if self._size.gpus:
-            env["SLURM_GPUS_ON_NODE"] = str(len(job.gpus))
-            for name in env.keys() & _GPU_VARIABLES:
-                env[name] = ",".join(gpu for index, gpu in enumerate(env[name].split(",")) if index in job.gpus)
+        gpu_variables = [*_GPU_VARIABLES]
+        if slurm.is_in_job():
+            slurm.describe_share(
+                len(job.cores), job.request.need.memory_bytes, len(job.gpus) if self._size.gpus else None
+            )
+            gpu_variables.append(slurm.GPUS_VARIABLE)
+        for name in ["OMP_NUM_THREADS", *env.pop(CPU_VARIABLES, "").split(",")]:
+            if env.get(name) == str(self._size.cpus):
+                env[name] = str(len(job.cores))
+        for name in env.keys() & gpu_variables if self._size.gpus else ():
+            env[name] = ",".join(gpu for index, gpu in enumerate(env[name].split(",")) if index in job.gpus)
         restrict_cpus(list(job.cores), self._size.cpus)
 
     def _reap(self) -> None:
@@ -371,7 +364,7 @@ class Pilot:
         """Tell the worker that an attempt has ended. If its runner has died, first kill what that has left behind."""
         if not (job.directory / "exit.json").exists():
             spec = read_bytes(f"{job.directory}/spec", SPEC_BYTES)
-            kill_pilot_leftovers(spec.partition(b"\0env=WARRENER_OUTPUT=")[2].partition(b"\0")[0], job.marker)
+            slurm.kill_pilot_leftovers(spec.partition(b"\0env=WARRENER_OUTPUT=")[2].partition(b"\0")[0], job.marker)
         sys.stderr.write(problem)
         with suppress(OSError):  # This needs no disk space. Without it, the attempt is lost when the pilot ends.
             os.link(job.directory / "owner", job.directory / "released")

@@ -59,10 +59,9 @@ from warrener.targets.base import (
     JobStatusUnknown,
 )
 from warrener.targets.host_checks import get_base_env
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
+from warrener_plugins.hpc.batch.base import BatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_group import PilotGroup, read_usage
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import (
     AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
@@ -73,6 +72,7 @@ from warrener_plugins.hpc.batch.status_files import (
     try_stop_unclaimed,
 )
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSystemTimings
+from warrener_plugins.hpc.batch.system import BatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 
 log = structlog.get_logger(__name__)
@@ -116,7 +116,7 @@ class PilotTarget(BatchTarget):
     def __init__(
         self,
         attempts: Path,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings = DEFAULT_BATCH_TIMEOUTS,
         stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,
@@ -132,7 +132,8 @@ class PilotTarget(BatchTarget):
             self._directory / "attempts", system, self._runner, timeouts, stop_poll_interval_s, lease_dir=lease_dir
         )
         env = sorted(item for item in get_base_env(inherit_all=True).items() if not _SESSION_PATTERN.fullmatch(item[0]))
-        self._digest = sha256(json.dumps([env, system.merge_options(()), config, __file__]).encode()).hexdigest()[:12]
+        settings = [env, system.merge_options(()), system.templates, config, __file__]
+        self._digest = sha256(json.dumps(settings).encode()).hexdigest()[:12]
         self._size: PilotSize | None = None
         self._size_error = ""
         self._size_retry_s = 0.0
@@ -208,7 +209,7 @@ class PilotTarget(BatchTarget):
                 if isinstance(answer, PilotSize):
                     self._size = answer
                 else:
-                    self._size_error = f"Slurm is not responding: {answer.reason}"
+                    self._size_error = f"{self._system.title} is not responding: {answer.reason}"
                     self._size_retry_s = time.monotonic() + self._timeouts.resubmit_delay_s
             return self._size
 

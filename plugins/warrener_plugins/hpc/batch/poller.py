@@ -22,13 +22,11 @@ from pathlib import Path
 from typing import Final
 
 from warrener.model.ids import AttemptRef
-from warrener.runner.slurm import is_slurm_memory_kill
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import PENDING_PHASES, STARTED_PHASES, BatchJobStatus, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import (
     AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
@@ -40,6 +38,7 @@ from warrener_plugins.hpc.batch.status_files import (
     was_signalled,
 )
 from warrener_plugins.hpc.batch.submitter import BatchJobCounts, BatchSystemTimings
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 _KILLED_STATES: Final[dict[str, JobFinished]] = {
     "time": JobFinished(-signal.SIGKILL, 0.0, "timeout"),
@@ -62,13 +61,19 @@ def infer_final_state(
     row = rows[-1]
     if row.termination_cause in _KILLED_STATES:
         return _KILLED_STATES[row.termination_cause]
-    if row.termination_cause == "user" and row.node and not has_started:
-        # Slurm itself cancels a job that a node cannot start.
-        return JobLost(f"job {row.id} failed to start on node {row.node}")
-    if row.termination_cause == "user":
+    if row.termination_cause == "user" and (has_started or not row.node):
         return JobFinished(
             -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
         )
+    return _describe_loss(row, log_tail, has_started=has_started)
+
+
+def _describe_loss(row: BatchJobStatus, log_tail: str, *, has_started: bool) -> JobLost:
+    if row.termination_cause == "parked":
+        what = "was stopped by the batch system" if has_started else "cannot start"
+        return JobLost(f"job {row.id} {what}: {row.reason or row.native_state}{_format_log_suffix(log_tail)}")
+    if row.termination_cause == "user":  # A batch system may itself cancel a job that a node cannot start.
+        return JobLost(f"job {row.id} failed to start on node {row.node}")
     if row.phase != "ended":
         consequence = "the cause was not reported" if row.phase in STARTED_PHASES else "requeued"
         return JobLost(
@@ -162,7 +167,7 @@ class BatchJobPoller:
         self,
         attempts: Path,
         store: JobArrayFileStore,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         queue: BatchQueueCache,
         starter: BatchAttemptStarter,
         *,
@@ -372,7 +377,7 @@ class BatchJobPoller:
             elif status_files.end is None:
                 inferred[attempt] = await self._evaluate_unfinished(attempt, status_files)
             else:
-                inferred[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
+                inferred[attempt] = await self._evaluate_external_stop(attempt, status_files, status_files.end)
         states |= inferred
         verdicts = {attempt: state for attempt, state in inferred.items() if isinstance(state, JobFinished | JobLost)}
         if verdicts:
@@ -384,8 +389,8 @@ class BatchJobPoller:
         return states
 
     def _find_memory_kills(self, ended: Collection[TrackedBatchAttempt]) -> dict[TrackedBatchAttempt, JobFinished]:
-        """Return the verdicts of jobs that Slurm killed for their polled memory use, which only their logs show."""
-        killed = (attempt for attempt in ended if is_slurm_memory_kill(self._read_error_output(attempt)))
+        """Return the verdicts of jobs that were killed for their memory, if only their logs show that."""
+        killed = (attempt for attempt in ended if self._system.is_memory_kill(self._read_error_output(attempt)))
         return dict.fromkeys(killed, _KILLED_STATES["memory"])
 
     def _copy_error_output(self, attempts: Sequence[TrackedBatchAttempt]) -> None:
@@ -408,7 +413,7 @@ class BatchJobPoller:
             )
         return None
 
-    def _evaluate_external_stop(
+    async def _evaluate_external_stop(
         self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
         """Return the status of an attempt whose command has failed, or was stopped by something other than its worker.
@@ -421,6 +426,9 @@ class BatchJobPoller:
         # In an older list, a pending job is one that had not started yet, and not one that was requeued.
         rows = [row for row in self._get_job_statuses(status_files, ()) if is_fresh or row.phase not in PENDING_PHASES]
         is_known = is_fresh and all(row.phase not in STARTED_PHASES for row in rows)
+        if is_known and not rows and was_signalled(end) and not self._system.lists_ended_jobs:
+            rows = [*await self._queue.get_history(self._starter.get_members(attempt.ref))]
+            is_known = bool(rows)
         may_wait = now_s - since_s < self._timeouts.report_wait_s
         if not is_known and not was_signalled(end) and (self._queue.error or not may_wait):
             return end
@@ -447,7 +455,7 @@ class BatchJobPoller:
             return JobActive("running")
         if self._queue.error:
             return JobActive("queued", f"submitted, but {self._queue.error}")
-        return JobActive("queued", self._system.describe_wait(row) if row else "submitted to Slurm")
+        return JobActive("queued", self._system.describe_wait(row) if row else f"submitted to {self._system.title}")
 
     def _get_job_statuses(
         self, status_files: AttemptStatusFiles, members: Collection[JobArrayMember]
@@ -487,8 +495,11 @@ class BatchJobPoller:
         if rows and attempt in await asyncio.to_thread(self._find_memory_kills, [attempt]):
             return _KILLED_STATES["memory"]
         if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
-            self._queue.refresh_soon()
-            return present
+            if not rows and not self._system.lists_ended_jobs and polled_s > attempt.missing_since_s:
+                rows = await self._queue.get_history(members)
+            if not self._rules_out_report(rows, has_started=status_files.has_started):
+                self._queue.refresh_soon()
+                return present
         rows = rows or await self._queue.get_history(members)
         row = _find_active(rows, has_started=status_files.has_started)
         if row is not None and attempt.stop_requested_s is None:
@@ -499,6 +510,15 @@ class BatchJobPoller:
             attempt, infer_final_state(rows, has_started=status_files.has_started, log_tail=log_tail), rows
         )
         return end if status_files.has_started else await asyncio.to_thread(_close_unstarted, attempt, end)
+
+    def _rules_out_report(self, rows: Sequence[BatchJobStatus], *, has_started: bool) -> bool:
+        """Return whether an exit report that is still on its way could add nothing to the batch system's status."""
+        if not rows:
+            return False
+        cause = rows[-1].termination_cause
+        return (cause == "parked" and not has_started) or (
+            cause in _KILLED_STATES and not self._system.lists_ended_jobs
+        )
 
     def _exclude_failed_node(
         self, attempt: TrackedBatchAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]

@@ -16,15 +16,17 @@ import os
 import re
 import secrets
 import shlex
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import cache, lru_cache, partial
 from typing import Final
 
+from warrener.core.doctor_findings import DoctorFinding
 from warrener.model.pilots import PilotConfig
+from warrener.runner.slurm import is_slurm_memory_kill
 from warrener.targets.base import Job, JobStatusUnknown
 from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
-from warrener.targets.job_limits import DEFAULT_AFTER_TIMEOUT_S
 from warrener_plugins.hpc.batch.base import (
+    BatchCommandRunner,
     BatchJobPhase,
     BatchJobStatus,
     BatchSubmitAccepted,
@@ -40,7 +42,18 @@ from warrener_plugins.hpc.batch.base import (
     TerminationCause,
     get_cluster,
 )
+from warrener_plugins.hpc.batch.command_output import describe_failure, get_rejection, parse_ranges, summarize_output
 from warrener_plugins.hpc.batch.pilot_script import PilotSize
+from warrener_plugins.hpc.batch.slurm_limits import evaluate_slurm_config, parse_slurm_config
+from warrener_plugins.hpc.batch.system import (
+    MIB,
+    BatchSystem,
+    NodeType,
+    compute_extra_time_s,
+    compute_time_limit_min,
+    fit_pilot,
+    format_ranges,
+)
 
 PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
     **dict.fromkeys(("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_FED", "POWER_UP_NODE"), "waiting"),
@@ -125,10 +138,7 @@ RATE_LIMIT_PATTERN: Final = re.compile(r"RPC rate.?limit|Rate limit exceeded", r
 
 _SUBMIT_TIMEOUT_S = 150.0
 """`sbatch` itself retries for 120 s while the controller is not accepting jobs."""
-_TIME_LIMIT_MARGIN_S = 60.0
-"""Added to the time limit of a job that has work to do after its timeout, so that the runner can report the result."""
 _TIME_LIMIT_REASON_PATTERN = re.compile(r"PartitionTimeLimit|MaxWallDurationPerJob")
-_MIB = 1024 * 1024
 _JOB_ID_PATTERN = re.compile(r"(?:Submitted batch job )?(\d+)(?:(?:;| on cluster )([\w.-]+))?")
 _TIMESTAMP_PATTERN = re.compile(r"[\d-]+T[\d:]+")
 _SUBMIT_FAILED = "Batch job submission failed: "
@@ -136,9 +146,6 @@ _LIMIT_NAME_PATTERN = re.compile(r"(?:QOS|Assoc|Max)\w+")
 """Matches the line that names the limit which a rejected job violates."""
 _STATUS_HEADER_PATTERN = re.compile(r"jobid\|.*state\|", re.IGNORECASE)
 """The header of valid output. Some sites' `squeue` wrappers print nothing and succeed when Slurm is down."""
-_MAX_ERROR_CHARS = 800
-_MAX_ARRAY_INDEX = 1000
-"""Larger indexes belong to other programs' arrays, whose ranges are not worth expanding."""
 _MEMORY_OPTIONS = ("--mem", "--mem-per-cpu", "--mem-per-gpu")
 """`sbatch` accepts only one of these."""
 _OPTION_ALIASES = {
@@ -148,9 +155,6 @@ _OPTION_ALIASES = {
 }  # fmt: skip
 """The short forms and environment variables of some options of sbatch(1)."""
 _NODE_TYPE_PATTERN = re.compile(r"^([^|*\s]+)(\*?)\|([1-9]\d*)\+?\|(\d+)\+?\|(\S+)$", re.MULTILINE)
-_PILOT_TIME_S = 4 * 3600
-_PILOT_MEMORY_SHARE = 0.9
-"""Sites reserve some of a node's memory for its operating system."""
 _CLUSTERS_ENV = ("SLURM_CLUSTERS",)
 
 _INTERFERING_ENV_PATTERN = re.compile(
@@ -162,41 +166,33 @@ _ALLOCATION_ENV_PATTERN = re.compile(
 )
 
 
-def build_slurm_env(login_env: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment for Slurm's commands, which `sbatch` passes on to the jobs.
+class SlurmBatchSystem(BatchSystem):
+    """Builds Slurm's commands and parses their output."""
 
-    It lacks the user's defaults that would hide jobs or make a command wait. If the worker itself runs in a Slurm job,
-    it also lacks the variables that describe that job, which would mislead `srun` in other jobs.
-    """
-    is_in_job = "SLURM_JOB_ID" in login_env
-    env = {
-        name: value
-        for name, value in login_env.items()
-        if not _INTERFERING_ENV_PATTERN.fullmatch(name) and not (is_in_job and _ALLOCATION_ENV_PATTERN.fullmatch(name))
-    }
-    if "SBATCH_EXPORT" in env:  # The Python that supervises a job may need any variable in order to start.
-        items = [item for item in env["SBATCH_EXPORT"].split(",") if item.upper() not in ("", "ALL", "NONE", "NIL")]
-        env["SBATCH_EXPORT"] = ",".join(["ALL", *items])
-    return env | {"SLURM_BITSTR_LEN": "0"}  # Otherwise `sacct` truncates long lists of array indexes.
+    title = "Slurm"
+    needed_variables = r"SLURM_.*|SBATCH_.*"
+    lists_ended_jobs = True
 
+    @classmethod
+    def prepare_env(cls, login_env: Mapping[str, str]) -> dict[str, str]:
+        """Return the environment for Slurm's commands, which `sbatch` passes on to the jobs.
 
-class SlurmBatchSystem:
-    """Builds Slurm's commands and parses their output. Jobs are submitted as the current user.
-
-    Args:
-        options: Extra `sbatch` options, such as a partition.
-        uid: The user's numeric ID, if the commands run on another host.
-    """
-
-    def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
-        self._options = tuple(options)
-        self._uid = os.getuid() if uid is None else uid
+        It lacks the user's defaults that would hide jobs or make a command wait. If the worker itself runs in a job,
+        it also lacks the variables that describe that job, which would mislead `srun` in other jobs.
+        """
+        is_in_job = "SLURM_JOB_ID" in login_env
+        env = {
+            name: value
+            for name, value in login_env.items()
+            if not _INTERFERING_ENV_PATTERN.fullmatch(name)
+            and not (is_in_job and _ALLOCATION_ENV_PATTERN.fullmatch(name))
+        }
+        if "SBATCH_EXPORT" in env:  # The Python that supervises a job may need any variable in order to start.
+            items = [item for item in env["SBATCH_EXPORT"].split(",") if item.upper() not in ("", "ALL", "NONE", "NIL")]
+            env["SBATCH_EXPORT"] = ",".join(["ALL", *items])
+        return env | {"SLURM_BITSTR_LEN": "0"}  # Otherwise `sacct` truncates long lists of array indexes.
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
-        """Return the options that request a job's resources and time limit.
-
-        Jobs with equal options can share a batch.
-        """
         resources = job.resources
         options = dict(job.options)
         gpu = f"gpu:{options.pop('gpu', self._get_default('gpu'))}".rstrip(":")
@@ -209,17 +205,16 @@ class SlurmBatchSystem:
         if resources.memory_bytes is not None and not _get_option(lines, *_MEMORY_OPTIONS):
             lines.append(self._build_memory_option(resources.memory_bytes, lines))
         if resources.gpus:
-            others = _get_option([*self._options, *lines], "--gres") or os.environ.get("SBATCH_GRES", "")
+            others = _get_option([*self.options, *lines], "--gres") or os.environ.get("SBATCH_GRES", "")
             kept = [item for item in others.split(",") if item.partition(":")[0] not in ("", "gpu", "none")]
             lines.append(f"--gres={','.join([*kept, f'{gpu}:{resources.gpus}'])}")
         if resources.disk_bytes is not None:
-            lines.append(f"--tmp={math.ceil(resources.disk_bytes / _MIB)}M")
+            lines.append(f"--tmp={math.ceil(resources.disk_bytes / MIB)}M")
         if job.timeout_s is not None:
-            lines.append(f"--time={math.ceil((job.timeout_s + _compute_extra_time_s(job)) / 60)}")
+            lines.append(f"--time={compute_time_limit_min(job)}")
         return lines
 
     def has_default_options(self, job: Job) -> bool:
-        """Return whether a job's `options` only repeat those of every submission."""
         return all(value and self._get_default(name) == value for name, value in job.options.items())
 
     def _get_default(self, name: str) -> str:
@@ -228,7 +223,7 @@ class SlurmBatchSystem:
             match = re.search(r"\bgpu:([^:,]+):\d", self._get_default("gres"))
             return match[1] if match else ""
         letter, variable = _OPTION_ALIASES.get(name, ("", ""))
-        return _get_option(self._options, f"--{name}", letter) or os.environ.get(variable, "")
+        return _get_option(self.options, f"--{name}", letter) or os.environ.get(variable, "")
 
     def build_pilot_size_command(self, config: PilotConfig) -> BatchSystemCommand[PilotSize | JobStatusUnknown]:
         """Return the command that completes the size of a pilot from the nodes and limits of its partition."""
@@ -242,38 +237,35 @@ class SlurmBatchSystem:
         chosen = self._get_default("partition")
         given_cpus = self._get_default("cpus-per-task")
         nodes = [
-            (int(cores), int(memory_mib), _parse_time_s(limit))
+            NodeType(int(cores), int(memory_mib), _parse_time_s(limit))
             for name, is_default, cores, memory_mib, limit in _NODE_TYPE_PATTERN.findall(result.stdout)
             if (name in chosen.split(",") if chosen else is_default)
         ]
-        # If there is no such node, `sbatch` explains why.
-        cpus = config.cpus or int(given_cpus if given_cpus.isdecimal() else 0) or min(nodes, default=[1])[0]
-        shares_mib = [int(memory * _PILOT_MEMORY_SHARE / cores) * cpus for cores, memory, _ in nodes if cores >= cpus]
-        memory_mib = _parse_mib(self._get_default("mem")) or _parse_mib(self._get_default("mem-per-cpu")) * cpus
-        memory_bytes = config.memory_bytes or (memory_mib or min(shares_mib, default=0)) * _MIB
-        limit_s = min([_PILOT_TIME_S, *(limit_s for *_, limit_s in nodes if limit_s)])
-        time_s = config.time_s or _parse_time_s(self._get_default("time")) or limit_s
-        return PilotSize(cpus, memory_bytes, config.gpus, time_s)
+        cpus = config.cpus or int(given_cpus if given_cpus.isdecimal() else 0)
+        time_s = config.time_s or _parse_time_s(self._get_default("time"))
+        size = fit_pilot(config._replace(cpus=cpus, time_s=time_s), nodes)
+        memory_mib = _parse_mib(self._get_default("mem")) or _parse_mib(self._get_default("mem-per-cpu")) * size.cpus
+        return size._replace(memory_bytes=config.memory_bytes or memory_mib * MIB or size.memory_bytes)
 
     def _build_memory_option(self, memory_bytes: int, job_options: Sequence[str]) -> str:
         """Request a job's memory per node, or per CPU if the user's defaults do, because some sites allow only that."""
-        options = [*self._options, *job_options]
+        options = [*self.options, *job_options]
         is_per_cpu = _get_option(options, "--mem-per-cpu") or (
             "SBATCH_MEM_PER_CPU" in os.environ and not _get_option(options, *_MEMORY_OPTIONS)
         )
         if not is_per_cpu or "--exclusive" in options or "SBATCH_EXCLUSIVE" in os.environ:
-            return f"--mem={math.ceil(memory_bytes / _MIB)}M"
+            return f"--mem={math.ceil(memory_bytes / MIB)}M"
 
         def count(*names: str) -> int:
             value = _get_option(options, *names)
             return max(1, int(value)) if value.isdecimal() else 1
 
         tasks_per_node = max(count("--ntasks-per-node"), count("--ntasks", "-n") // count("--nodes", "-N"))
-        return f"--mem-per-cpu={math.ceil(memory_bytes / _MIB / tasks_per_node / count('--cpus-per-task', '-c'))}M"
+        return f"--mem-per-cpu={math.ceil(memory_bytes / MIB / tasks_per_node / count('--cpus-per-task', '-c'))}M"
 
     def merge_options(self, resource_options: Sequence[str]) -> Sequence[str]:
         """Return the default options followed by a job's own, without those that conflict or keep `sbatch` waiting."""
-        defaults: Sequence[str] = self._options
+        defaults: Sequence[str] = self.options
         if _get_option(resource_options, *_MEMORY_OPTIONS):
             _, defaults = _split_options(defaults, *_MEMORY_OPTIONS)
         excluded, options = _split_options([*defaults, *resource_options], "--exclude", "-x")
@@ -282,15 +274,13 @@ class SlurmBatchSystem:
 
     def get_reduced_time_s(self, job: Job) -> float | None:
         """Return the job's timeout if `build_resource_options` requests more time than that, and otherwise `None`."""
-        return job.timeout_s if _compute_extra_time_s(job) else None
+        return job.timeout_s if compute_extra_time_s(job) else None
 
     def get_clusters(self, resource_options: Sequence[str] = ()) -> str:
-        """Return the clusters that a batch with these options may be sent to, as an argument for the two queries."""
-        chosen = _get_option([*self._options, *resource_options], "--clusters", "--cluster", "-M")
+        chosen = _get_option([*self.options, *resource_options], "--clusters", "--cluster", "-M")
         return chosen or os.environ.get("SLURM_CLUSTERS") or os.environ.get("SBATCH_CLUSTERS", "")
 
-    def build_submit_command(self, batch: JobArray, *, reduce_time: bool = False) -> BatchSystemCommand[SubmitResult]:
-        """Return the command that submits a job array, optionally with its `reduced_time_s`."""
+    def build_submit_command(self, batch: JobArray) -> BatchSystemCommand[SubmitResult]:
         directory = str(batch.directory)
         # Slurm does not expand `%a` in a path with a backslash. The script's own redirection still works there.
         errors = os.devnull if "\\" in directory else f"{directory.replace('%', '%%')}/%a.log"
@@ -301,16 +291,16 @@ class SlurmBatchSystem:
             f"--array=0-{batch.size - 1}", f"--chdir={directory}", "--output=/dev/null", f"--error={errors}",
             "--open-mode=append",
         ]  # fmt: skip
-        if reduce_time and batch.reduced_time_s is not None:
+        if batch.is_time_reduced and batch.reduced_time_s is not None:
             options.append(f"--time={math.ceil(batch.reduced_time_s / 60)}")
         cluster = ";$SLURM_CLUSTER_NAME" if self.get_clusters(batch.resource_options) else ""
-        member = f'"$SLURM_ARRAY_TASK_ID" "${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID{cluster}"'
+        job_id = f"${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID{cluster}"
         # Other shells than Bash drop exported functions, such as `module`.
         script = "#!/bin/bash\n"
         if _get_option(options, "--export") and (libraries := os.environ.get("LD_LIBRARY_PATH")):
             # A Python from a module cannot start without this variable.
             script += f"export LD_LIBRARY_PATH=${{LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}}{shlex.quote(libraries)}\n"
-        script += f'exec {batch.command} {member} 2>>{shlex.quote(directory)}/"$SLURM_ARRAY_TASK_ID.log"\n'
+        script += self.format_member_script(batch, index="$SLURM_ARRAY_TASK_ID", job_id=job_id, node="$SLURMD_NODENAME")
         return BatchSystemCommand(
             ("sbatch", "--parsable", *options),
             _parse_submit_result,
@@ -319,9 +309,14 @@ class SlurmBatchSystem:
             rate_class="update",
         )
 
-    def blames_time_limit(self, row: BatchJobStatus) -> bool:
-        """Return whether Slurm names a job's time limit as the reason why it waits."""
-        return row.phase == "waiting" and _TIME_LIMIT_REASON_PATTERN.search(row.reason) is not None
+    async def find_job_over_time_limit(
+        self, batch: JobArray, rows: Sequence[BatchJobStatus], runner: BatchCommandRunner
+    ) -> BatchJobStatus | None:
+        blamed = (row for row in rows if row.phase == "waiting" and _TIME_LIMIT_REASON_PATTERN.search(row.reason))
+        if (row := next(blamed, None)) is None:
+            return None
+        check = self.build_partition_check_command(batch, row)
+        return None if check is not None and await runner.run(check) else row
 
     def build_partition_check_command(self, batch: JobArray, row: BatchJobStatus) -> BatchSystemCommand[bool] | None:
         """Return the command that checks whether a job blames its time limit although one of its partitions allows it.
@@ -343,7 +338,6 @@ class SlurmBatchSystem:
         return BatchSystemCommand(argv, parse, unset_env=_CLUSTERS_ENV)
 
     def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool]:
-        """Return the command that lowers the time limit of a job's array."""
         argv = ("scontrol", *_select_cluster(get_cluster(row.batch_id)), "update",
                 f"JobId={_get_number(row.batch_id)}", f"TimeLimit={math.ceil(time_s / 60)}")  # fmt: skip
         return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
@@ -354,17 +348,13 @@ class SlurmBatchSystem:
         fields = ("JobArrayID", "State", "Reason", "NodeList", "WorkDir", "PreemptTime")
         columns = ",".join(f"{field}:{separator}" for field in fields)
         # Without --all, jobs in hidden partitions are not listed.
-        argv = ("squeue", *_select_cluster(cluster), "--all", "-r", "-t", "all", "-u", str(self._uid), "-O", columns)
+        argv = ("squeue", *_select_cluster(cluster), "--all", "-r", "-t", "all", "-u", str(self.uid), "-O", columns)
         parse = partial(_parse_status_result, separator=separator, clusters=cluster)
         return BatchSystemCommand(argv, parse, rate_class="query", unset_env=(*_CLUSTERS_ENV, "SLURM_TIME_FORMAT"))
 
     def build_history_command(
         self, cluster: str = "", *, batch_id: str = "", job_name: str = ""
     ) -> BatchSystemCommand[JobStatusResult]:
-        """Return the command that lists the latest accounting record of each job with this batch ID, or else name.
-
-        Its result is `JobStatusUnknown` if Slurm keeps no accounting history.
-        """
         separator = _create_separator()
         which = ("-j", _get_number(batch_id)) if batch_id else ("-S", "now-7days", "--name", job_name)
         argv = ("sacct", *_select_cluster(cluster), "-p", "-X", "-D", *which,
@@ -373,45 +363,46 @@ class SlurmBatchSystem:
         return BatchSystemCommand(argv, parse, unset_env=_CLUSTERS_ENV)
 
     def build_cancel_command(self, jobs: Mapping[str, Collection[int] | None]) -> BatchSystemCommand[bool]:
-        """Return the command that cancels jobs of several arrays on one cluster.
-
-        The command's result is whether Slurm received the request. Unknown or finished jobs do not count as
-        a failure.
-
-        Args:
-            jobs: The members to cancel, or `None` for all of them, by batch ID.
-        """
         (cluster,) = {get_cluster(batch_id) for batch_id in jobs}
         which = [
-            _get_number(batch_id) + ("" if indexes is None else f"_[{_format_ranges(sorted(indexes))}]")
+            _get_number(batch_id) + ("" if indexes is None else f"_[{','.join(format_ranges(indexes))}]")
             for batch_id, indexes in jobs.items()
         ]
         argv = ("scancel", *_select_cluster(cluster), *which)
         return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
 
     def format_job_id(self, batch_id: str, index: int) -> str:
-        """Return the ID by which Slurm's commands know a member of a batch."""
         return f"{_get_number(batch_id)}_{index}"
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
-        """Return the options that keep a job off the given nodes."""
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
 
     def is_rate_limited(self, result: HostCommandResult) -> bool:
-        """Return whether a command's output shows that the controller is rate limiting this client."""
         return RATE_LIMIT_PATTERN.search(result.stderr) is not None
 
-    def describe_wait(self, row: BatchJobStatus) -> str:
-        """Return a user-facing message that explains why a job is suspended or has not started yet."""
+    def is_memory_kill(self, error_output: bytes) -> bool:
+        return is_slurm_memory_kill(error_output)
+
+    def build_version_argv(self) -> Sequence[str]:
+        """This also checks the options' names. A test submission would be too strict: a task may add an account."""
+        return "sbatch", *self.options, "--version"
+
+    def build_test_command(self, resource_options: Sequence[str]) -> BatchSystemCommand[str]:
+        argv = ("sbatch", "--test-only", *self.merge_options(resource_options), "--wrap=true")
+        return BatchSystemCommand(argv, get_rejection)
+
+    async def check_limits(self, runner: BatchCommandRunner, slots: int) -> Sequence[DoctorFinding]:
+        config = await runner.run(BatchSystemCommand(("scontrol", "show", "config"), parse_slurm_config))
+        history = self.build_history_command(job_name="warrener-check")
+        sacct_error = await runner.run(BatchSystemCommand(history.argv, get_rejection))
+        return list(evaluate_slurm_config(config, slots, sacct_error))
+
+    def build_release_argv(self, row: BatchJobStatus) -> Sequence[str]:
+        return "scontrol", *_select_cluster(get_cluster(row.batch_id)), "release", row.id
+
+    def describe_queued(self, row: BatchJobStatus) -> str:
         cluster = get_cluster(row.batch_id)
         reason = row.reason or row.native_state
-        if row.phase == "suspended":
-            return "suspended by Slurm"
-        if row.phase == "running":
-            return "Slurm has started it, and it has not reported yet"
-        if row.phase == "held":
-            release = shlex.join(["scontrol", *_select_cluster(cluster), "release", row.id])
-            return f"job {row.id} is held in Slurm ({reason}); release it with `{release}`"
         queued = f"queued in Slurm ({reason})" + (f" on the cluster {cluster}" if cluster else "")
         if (advice := explain_lasting_reason(row.reason)) is None:
             return queued
@@ -464,35 +455,6 @@ def _get_number(batch_id: str) -> str:
 def _create_separator() -> str:
     """Return an unpredictable column separator, so that neither a banner nor the text of a job can pass for a row."""
     return f"|{secrets.token_hex(4)}|"
-
-
-def _format_ranges(indexes: Sequence[int]) -> str:
-    """Format sorted indexes in Slurm's range syntax, for example `0-3,7`."""
-    ranges: list[list[int]] = []
-    for index in indexes:
-        if ranges and index == ranges[-1][1] + 1:
-            ranges[-1][1] = index
-        else:
-            ranges.append([index, index])
-    return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
-
-
-def _parse_ranges(text: str) -> Iterator[int]:
-    """Yield the indexes in Slurm's range syntax, for example `7` or `[0-3,8-12:2%5]`."""
-    for first, last, step in re.findall(r"(\d+)(?:-(\d+)(?::([1-9]\d*))?)?", text.partition("%")[0]):
-        yield from range(int(first), min(int(last or first), _MAX_ARRAY_INDEX) + 1, int(step or 1))
-
-
-def _compute_extra_time_s(job: Job) -> float:
-    """Return the time that a job needs after its timeout, for its last checkpoint and its `after` command.
-
-    Other jobs need none: their result is the same whether the runner or Slurm stops them.
-    """
-    if job.after is None and job.checkpoint is None:
-        return 0.0
-    after_s = 0.0 if job.after is None else job.after.timeout_s or DEFAULT_AFTER_TIMEOUT_S
-    checkpoint_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
-    return checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
 
 
 def _parse_submit_result(result: HostCommandResult) -> SubmitResult:
@@ -552,8 +514,7 @@ def _was_received(result: HostCommandResult) -> bool:
 def _parse_status_result(result: HostCommandResult, *, separator: str, clusters: str) -> JobStatusResult:
     """Parse the array members in the output of `squeue` or `sacct`. `clusters` is the value of `--clusters`."""
     if result.code != 0:
-        fallback = "timed out" if result.code is None else f"exit code {result.code}"
-        return JobStatusUnknown(_summarize_error(result.stderr or result.stdout) or fallback)
+        return JobStatusUnknown(describe_failure(result))
     if not _STATUS_HEADER_PATTERN.search(result.stdout):
         return JobStatusUnknown(f"unexpected output: {_summarize_error(result.stdout + result.stderr) or '(empty)'}")
     intern_text = cache(str)  # Share equal strings, because the members of an array have mostly identical fields.
@@ -579,7 +540,7 @@ def _parse_status_result(result: HostCommandResult, *, separator: str, clusters:
         name, batch_id, state, detail = map(
             intern_text, (directory.rpartition("/")[2], f"{number};{cluster}" if cluster else number, state, detail)
         )
-        for index in _parse_ranges(indexes):
+        for index in parse_ranges(indexes.partition("%")[0]):
             member = JobArrayMember(name, index)
             # A member's own record is newer than that of the pending rest of its array.
             if indexes.isdecimal() or (batch_id, member) not in rows:
@@ -595,7 +556,4 @@ def _get_phase(state: str, reason: str) -> BatchJobPhase:
 
 
 def _summarize_error(text: str) -> str:
-    """Join an error output into one printable line. If it is too long, keep its end, because banners come first."""
-    summary = " ".join(text.replace("sbatch: error: ", "").split())
-    summary = "".join(character for character in summary if character.isprintable())
-    return summary if len(summary) <= _MAX_ERROR_CHARS else f"…{summary[-_MAX_ERROR_CHARS:]}"
+    return summarize_output(text.replace("sbatch: error: ", ""))

@@ -21,6 +21,7 @@ import structlog
 from warrener.core.concurrency import wait_for_event
 from warrener.targets.base import JobStatusUnknown
 from warrener_plugins.hpc.batch.base import (
+    BatchCommandRunner,
     BatchSubmitAccepted,
     BatchSubmitDeferred,
     BatchSubmitRejected,
@@ -29,14 +30,13 @@ from warrener_plugins.hpc.batch.base import (
     JobArray,
     SubmitResult,
 )
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import (
     MAX_BATCH_SIZE,
     AttemptToSubmit,
     JobArrayFileStore,
     StoredJobArray,
 )
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 log = structlog.get_logger(__name__)
 
@@ -105,7 +105,7 @@ class JobArraySubmitter:
     def __init__(
         self,
         store: JobArrayFileStore,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings,
         get_job_counts: Callable[[], BatchJobCounts],
@@ -273,7 +273,7 @@ class JobArraySubmitter:
         # Sites word their time limits freely, so any rejection may be due to the time that was added to the timeout.
         if isinstance(result, BatchSubmitRejected) and batch.reduced_time_s is not None:
             await asyncio.to_thread(self._store.mark_time_reduced, batch.name)
-            return await self._runner.run(self._system.build_submit_command(batch, reduce_time=True))
+            return await self._runner.run(self._system.build_submit_command(replace(batch, is_time_reduced=True)))
         return result
 
     async def _record_accepted(self, stored: StoredJobArray, accepted: BatchSubmitAccepted) -> StoredJobArray:

@@ -39,14 +39,15 @@ from warrener.targets.base import (
 )
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.base import BatchCommandRunner
 from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.canceller import BatchJobCanceller
-from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, RateLimitedCommandRunner
+from warrener_plugins.hpc.batch.command_runner import RateLimitedCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.poller import BatchJobPoller
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSystemTimings, JobArraySubmitter
+from warrener_plugins.hpc.batch.system import BatchSystem
 
 STOP_POLL_INTERVAL_S = 5.0
 """How often a runner on a compute node checks for a stop request."""
@@ -66,7 +67,7 @@ class BatchTarget:
     def __init__(
         self,
         attempts: Path,
-        system: SlurmBatchSystem,
+        system: BatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings = DEFAULT_BATCH_TIMEOUTS,
         stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,

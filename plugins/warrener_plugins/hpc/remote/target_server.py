@@ -41,10 +41,10 @@ from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.packages import list_packages
 from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader
+from warrener_plugins.hpc.batch.adapter_code import unpack_adapter
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import NODE_MODULES
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget
-from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
@@ -62,12 +62,12 @@ def main(options: dict[str, Any]) -> None:
     lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
-        system = SlurmBatchSystem(options["options"])
+        system = unpack_adapter(options["batch_system"])(options["options"], templates=options.get("templates"))
         create = partial(PilotTarget, config=PilotConfig(*options["pilots"])) if options.get("pilots") else BatchTarget
         target = create(
             root / "attempts",
             system,
-            LocalBatchCommandRunner(options["env"]),
+            LocalBatchCommandRunner(type(system), options["env"]),
             timeouts,
             options["stop_poll_interval_s"],
             lease_dir=lease_dir,

@@ -117,12 +117,13 @@ def check(
 
 
 def _load_target_settings(name: str | None, profile: str | None) -> Settings:
-    """Return this host's settings, with the target `name` if that is a URL, `slurm` or `kubernetes`.
+    """Return this host's settings, with the target `name` if that is a URL, a batch system or `kubernetes`.
 
     Raises:
         InvalidRequestError: If `name` is the name of a target other than the configured one.
     """
     from warrener.config.settings import Settings
+    from warrener.config.target_address import is_batch_system
     from warrener.formats.validation_messages import format_name
     from warrener.local.embedded import apply_target_flags
     from warrener.model.task_queues import LOCAL_TARGET
@@ -131,7 +132,8 @@ def _load_target_settings(name: str | None, profile: str | None) -> Settings:
     configure_logs("error")
     select_profile(profile)
     settings = read_settings(Settings)
-    if "://" in (name or "") or (name in ("slurm", "kubernetes") and not settings.target_name):
+    is_type = name == "kubernetes" or is_batch_system(name or LOCAL_TARGET)
+    if "://" in (name or "") or (is_type and not settings.target_name):
         return apply_target_flags(settings, name)
     own = settings.target_name or LOCAL_TARGET
     if name not in (None, own):

@@ -19,7 +19,7 @@ from warrener_services.cli.launch.local_settings import get_local_settings, load
 async def stop_local_jobs(settings: Settings) -> int:
     """Stop the jobs on this machine, and return their number. Their worker must have stopped.
 
-    Those in Slurm use the same directory on a login node, and must continue.
+    Those in a batch system use the same directory on a login node, and must continue.
     """
     from warrener.files.local_access import LocalAccess
     from warrener.targets.local import stop_all_jobs

@@ -99,7 +99,7 @@ def answer_calls(state: Path) -> None:
 
 
 def request_handover(state: Path) -> None:
-    """Make a project's server stop, on whichever host it is, and wait for that. Its jobs in Slurm continue."""
+    """Make a project's server stop, on whichever host it is, and wait for that. Its batch jobs continue."""
     record = read_record(state)
     if record is None:
         return

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from warrener.config.settings import Settings
-from warrener.config.target_address import TARGETS_DIR
+from warrener.config.target_address import TARGETS_DIR, is_batch_system
 from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
@@ -61,7 +61,6 @@ _QUEUE_POLL_S = 15.0
 """How often the runs and ready queues are examined, in addition to the calls of `notify_change`."""
 _FILE_REQUEST_POLL_S = 0.5
 _MAX_EXAMINED_TASKS = 100
-_SLURM = "slurm"
 _RESTART_DELAY_S = 60.0
 _CHECK_TIMEOUT_S = 90.0
 _LINGER_S = 120.0
@@ -317,7 +316,7 @@ class TargetWorkers:
         if name in self.names:
             self._wanted.add(name)
             return
-        if name == _SLURM:
+        if is_batch_system(name):
             try:
                 await self.add({**apply_target_flags(self._settings, name).dump_target_settings(), "target_name": name})
             except InvalidSettingsError as error:

@@ -12,7 +12,9 @@ from warrener.fs.project_environment import activate, find_inactive_venv
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.host_checks import get_base_env
 
-_BATCH_SYSTEM_PATTERN = re.compile(r"SLURM_.*|TMPDIR|HOSTNAME|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES")
+_BATCH_SYSTEM_PATTERN = re.compile(
+    r"(?:SLURM|SGE|_CONDOR)_.*|NSLOTS|TMPDIR|HOSTNAME|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES"
+)
 
 
 class InheritedEnv:

@@ -557,7 +557,7 @@ async def test_run_page_shows_its_pilots(ui_server: UiServer):
     async with open_store(ui_server.settings.store_url) as store:
         await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(pilots=pilots))))
     page = await ui_server.fetch(f"/runs/{run}?view=resources")
-    assert "2 Slurm jobs, 10 tasks, cores 75 % busy" in get_text(page, "#run-facts")
+    assert "2 batch jobs, 10 tasks, cores 75 % busy" in get_text(page, "#run-facts")
     assert list_texts(page, "#pilots td")[:8] == ["7_10", "n1", "4", "9", "20 s", "50 %", "8_0", MARKUP]
 
 

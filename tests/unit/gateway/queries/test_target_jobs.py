@@ -156,7 +156,7 @@ def test_run_keeps_the_newest_report_of_a_bounded_number_of_pilots(monkeypatch: 
     assert [*map(format_pilot, pilots), format_pilot_totals(pilots)] == [
         "job 9 on n1: 4 cores, 3 tasks in 30 s, 50 % busy",
         "job 10 on n1: 4 cores, 1 task in 10 s, 100 % busy",
-        "2 Slurm jobs, 4 tasks, cores 62 % busy",
+        "2 batch jobs, 4 tasks, cores 62 % busy",
     ]
 
 
