@@ -19,6 +19,7 @@ import tomllib
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
@@ -44,6 +45,7 @@ _PLATFORM_MARKERS = {
     "osx-arm64": "sys_platform == 'darwin' and platform_machine == 'arm64'",
 }
 """The conda platforms on which jobs can run, with their environment markers (PEP 508)."""
+_BASE_ARCHITECTURE_PATTERN = re.compile(r"__archspec=\d+=(?:0|x86_64|aarch64|ppc64le)")
 _DEFAULT_BUILD_REQUIREMENTS = ("setuptools>=40.8.0",)
 """What installers use for a source archive that declares none."""
 _PROJECT_FILE_PATTERN = re.compile(r"[^/]+/pyproject\.toml")
@@ -273,33 +275,71 @@ def _read_pixi_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
     blocks = list[str]()
     versions = dict[str, set[str]]()
     directories = dict[str, Path]()
-    for platform in environment.platforms():
+    platforms = [platform for platform in environment.platforms() if str(platform.subdir) in _PLATFORM_MARKERS]
+    declared = {platform.name: _find_declaration(manifest, platform) for platform in platforms}
+    # rattler lists them in a random order. Of those for one kind of host, the manifest's first is preferred.
+    platforms.sort(key=lambda platform: (str(platform.subdir), declared[platform.name]))
+    for platform in platforms:
         subdir = str(platform.subdir)
-        if subdir not in _PLATFORM_MARKERS:
-            continue
         packages = environment.packages(platform) or []
-        _check_pixi_lock(root, manifest, subdir, packages)
-        lines.append(f"# platform: {subdir}")
+        _check_pixi_lock(root, manifest, subdir, declared[platform.name].name, packages)
+        heading = " ".join(["# platform:", subdir, *_list_conditions(platform, platforms)])
+        lines.append(heading)
+        blocks.append(f"{heading}\n")
         for package in packages:
             version = str(package.version)  # type: ignore[attr-defined]
             if "://" not in package.location:
                 directories[package.name] = root / package.location
                 continue
             if isinstance(package, rattler.PypiLockedPackage):
-                blocks.append(_format_pylock_entry(package, _PLATFORM_MARKERS[subdir]))
+                blocks.append(_PACKAGE_HEADER + _format_pylock_entry(package, _PLATFORM_MARKERS[subdir]))
             else:
                 lines.append(f"{package.location}#{_get_sha256(package)}")
                 version += " " + Path(package.location).stem.rpartition("-")[2]
             versions.setdefault(package.name, set()).add(version)
     conda: dict[str, Json] = {"lock": "\n".join(lines)}
-    header = 'lock-version = "1.0"\ncreated-by = "warrener"\n'
-    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join([header, *blocks])} if blocks else {}
+    text = "".join(['lock-version = "1.0"\ncreated-by = "warrener"\n', *blocks])
+    pip: dict[str, Json] = {"text": text} if _PACKAGE_HEADER in text else {}
     if builds_local:
         pip |= _build_wheels(directories, versions)
     conda |= {"pip": pip} if pip else {}
     variables = _get_pixi_variables(root, manifest)
     conda |= {"variables": variables} if variables else {}
     return LockedSoftware({"conda": conda}, _join_versions(versions))
+
+
+class _Declaration(NamedTuple):
+    """The position of a platform in the manifest, and its name there."""
+
+    position: int
+    name: str
+
+
+def _find_declaration(manifest: Mapping[str, Any], platform: rattler.LockPlatform) -> _Declaration:
+    """Return the manifest's entry for a locked platform. The lock file may call it by another name, such as `p1`."""
+    entries = manifest.get("workspace", manifest.get("project", {})).get("platforms", [])
+    locked = {name: values for name, *values in (text.lstrip("_").split("=") for text in platform.virtual_packages)}
+    matches = dict[_Declaration, int]()
+    for position, entry in enumerate(entries):
+        fields = {"name": entry, "platform": entry} if isinstance(entry, str) else {**entry}
+        name = fields.pop("name", "")
+        if name == platform.name:
+            return _Declaration(position, name)
+        if fields.pop("platform", name) != str(platform.subdir):
+            continue
+        if isinstance(cuda := fields.get("cuda"), dict):
+            fields |= {"cuda": cuda.get("driver"), "cuda_arch": cuda.get("arch")}
+        wanted = {key.lstrip("_").replace("macos", "osx"): value for key, value in fields.items() if value}
+        if all(key in locked and (value is True or value in locked[key]) for key, value in wanted.items()):
+            matches[_Declaration(position, name or platform.name)] = len(wanted)
+    return max(matches, key=matches.__getitem__, default=_Declaration(len(entries), platform.name))
+
+
+def _list_conditions(platform: rattler.LockPlatform, platforms: Iterable[rattler.LockPlatform]) -> list[str]:
+    """Return the virtual packages, such as `__cuda=12`, that set a platform apart from the others of its subdir."""
+    variants = [{*other.virtual_packages} for other in platforms if str(other.subdir) == str(platform.subdir)]
+    own = {*platform.virtual_packages} - set.intersection(*variants)
+    return sorted(text for text in own if not _BASE_ARCHITECTURE_PATTERN.fullmatch(text))
 
 
 def _get_pixi_variables(root: Path, manifest: Mapping[str, Any]) -> dict[str, Json]:
@@ -331,13 +371,13 @@ def _read_pixi_manifest(root: Path) -> dict[str, Any]:
 
 
 def _check_pixi_lock(
-    root: Path, manifest: Mapping[str, Any], subdir: str, packages: Iterable[rattler.LockedPackage]
+    root: Path, manifest: Mapping[str, Any], subdir: str, platform: str, packages: Iterable[rattler.LockedPackage]
 ) -> None:
     """Raise `UnreadableFileError` unless the packages of one platform meet the requirements of the manifest."""
     import rattler
 
     by_name = {normalize_name(package.name): package for package in packages}
-    for name, version, is_conda in _iter_pixi_requirements(manifest, subdir):
+    for name, version, is_conda in _iter_pixi_requirements(manifest, subdir, platform):
         package = by_name.get(normalize_name(name))
         if isinstance(package, rattler.CondaLockedPackage):
             is_met = not is_conda or package.satisfies(f"{name} {version}")
@@ -347,14 +387,17 @@ def _check_pixi_lock(
             is_met = False
         if not is_met:
             raise UnreadableFileError(
-                f"{root / PIXI_LOCK} is out of date, because it lacks {name} {version} for {subdir}; run `pixi lock`"
+                f"{root / PIXI_LOCK} is out of date, because it lacks {name} {version} for {platform}; run `pixi lock`"
             )
 
 
-def _iter_pixi_requirements(manifest: Mapping[str, Any], subdir: str) -> Iterator[tuple[str, str, bool]]:
+def _iter_pixi_requirements(manifest: Mapping[str, Any], subdir: str, platform: str) -> Iterator[tuple[str, str, bool]]:
     """Yield the name and the versions of each requirement for a platform, and whether it is a conda package."""
     targets = ("unix", subdir.partition("-")[0], subdir)
-    tables = [manifest, *(manifest.get("target", {}).get(target, {}) for target in targets)]
+    tables = [manifest]
+    tables += (
+        table for key, table in manifest.get("target", {}).items() if key in targets or fnmatchcase(platform, key)
+    )
     for field in ("dependencies", "pypi-dependencies"):
         requirements = {name: spec for table in tables for name, spec in table.get(field, {}).items()}
         for name, spec in requirements.items():

@@ -96,10 +96,19 @@ class CondaBuilder(EnvironmentBuilder):
         packages = re.findall(r"^ \+ (.+)$", result.stdout, re.MULTILINE)
         if request.pip is not None:
             before = await list_python_packages(request.pip, build)
-            await self._pip.install_packages(request.pip, build)
+            await self._pip.install_packages(_select_platform(request.pip, result.stdout), build)
             after = await list_python_packages(request.pip, build)
             packages += [_PIP_PREFIX + one for one in after if one not in before]
         return [*packages, *(f"{_VARIABLE_PREFIX}{name}={value}" for name, value in request.variables.items())]
+
+
+def _select_platform(pip: EnvironmentRequest, output: str) -> EnvironmentRequest:
+    """Keep only those Python packages of a `pixi.lock` that belong to the platform which the installer has chosen."""
+    header, *parts = re.split(r"^# (platform: .+)$", pip.text, flags=re.MULTILINE)
+    for heading, part in zip(parts[::2], parts[1::2], strict=True):
+        if heading in output.splitlines():
+            return replace(pip, text=header + part if part.strip() else "")
+    return pip
 
 
 def _read_installer() -> str:

@@ -98,14 +98,39 @@ async def _solve(
     )
 
 
+def _has_virtual_package(condition: str) -> bool:
+    """Return whether this host has a virtual package such as `__cuda=12`, in that version or a later one."""
+    name, version, build, *_ = *condition.split("="), "", ""
+    detected = (one.into_generic() for one in rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides.from_env()))
+    found = next((one for one in detected if one.name.normalized == name), None)
+    if found is None:
+        return False
+    if name != "__archspec":
+        return found.version >= rattler.Version(version or "0")
+    if str(found.build_string) != build and "CONDA_OVERRIDE_ARCHSPEC" not in os.environ:
+        raise ValueError(
+            f"the lock file has a variant for the processor {build}, and this host has {found.build_string}; set "
+            f"CONDA_OVERRIDE_ARCHSPEC to {build} to use that variant, or to {found.build_string} to skip it"
+        )
+    return str(found.build_string) == build
+
+
 def _select_platform(text: str) -> str:
-    """Return this host's part of a lock file that has a part for each of several platforms."""
-    _, *parts = re.split(r"^# platform: (\S+)$", text, flags=re.MULTILINE)
-    by_platform = dict(zip(parts[::2], parts[1::2], strict=True))
+    """Return the first part of a lock file that fits this host. Each starts like `# platform: linux-64 __cuda=12`."""
+    _, *parts = re.split(r"^# platform: (.+)$", text, flags=re.MULTILINE)
+    if not parts:
+        return text
     platform = str(rattler.Subdir.current())
-    if by_platform and platform not in by_platform:
-        raise ValueError(f"the lock file is for {', '.join(by_platform)}; add this host's platform, {platform}")
-    return by_platform.get(platform, text)
+    headings = parts[::2]
+    for heading, part in zip(headings, parts[1::2], strict=True):
+        subdir, *conditions = heading.split()
+        if subdir == platform and all(map(_has_virtual_package, conditions)):
+            sys.stdout.write(f"platform: {heading}\n")
+            return str(part)
+    advice = f"add this host's platform, {platform}"
+    if any(heading.split()[0] == platform for heading in headings):
+        advice = "add a variant that fits this host, or set a variable such as CONDA_OVERRIDE_CUDA=12 there"
+    raise ValueError(f"the lock file is for {', '.join(headings)}; {advice}")
 
 
 async def _fetch_locked(
