@@ -1,7 +1,7 @@
 """Turns a project's `uv.lock` or `pixi.lock` into the software fields of a job. uv and rattler read the files.
 
 Python packages become a `pylock.toml` (PEP 751), and conda packages an explicit lock file. A package that the project
-installs from one of its own directories is built here, and travels as a wheel.
+installs from one of its own directories or files travels as a wheel, which is built here if necessary.
 """
 
 from __future__ import annotations
@@ -37,6 +37,10 @@ _PACKAGE_HEADER = "[[packages]]\n"
 _WHEEL_LINE_PATTERN = re.compile(r'\s+\{ .*-(?P<python>[^-]+)-(?P<abi>[^-]+)-(?P<platform>[^-]+)\.whl"')
 _USED_PLATFORM_PATTERN = re.compile(r"any|(?:\w*linux|macosx).*_(?:x86_64|aarch64|ppc64le|arm64|universal2)")
 _UNUSED_FIELD_PATTERN = re.compile(r", upload-time = [^,]+(?=,)")
+_PYTHON_PIN_PATTERN = re.compile(
+    r"^(?:cpython[@-]?)?(3\.\d+)(?:\.\d+)?(?:(?:a|b|rc)\d+)?(t|\+freethreaded)?", re.MULTILINE
+)
+_ARCHIVE_PATTERN = re.compile(r"^archive = .*", re.MULTILINE)
 _PLATFORM_MARKERS = {
     "linux-64": "sys_platform == 'linux' and platform_machine == 'x86_64'",
     "linux-aarch64": "sys_platform == 'linux' and platform_machine == 'aarch64'",
@@ -122,24 +126,34 @@ def _read_uv_lock(root: Path, directory: Path, *, builds_local: bool) -> LockedS
     entries = [header]
     versions = dict[str, set[str]]()
     directories = dict[str, Path]()
+    wheels = dict[str, str]()
     for block in blocks:
         package = tomllib.loads(_PACKAGE_HEADER + block)["packages"][0]
+        archive = package.get("archive", {}).get("path", "")
         if "directory" in package:
             directories[package["name"]] = root / package["directory"]["path"]
+        elif archive and not Path(archive).is_absolute():  # The builder puts it beside the `pylock.toml`.
+            wheel = _read_wheel(package["name"], root / archive)
+            wheels[wheel.name] = base64.b64encode(wheel.content).decode()
+            versions.setdefault(package["name"], set()).add(wheel.version)
+            hashes = f'{{ sha256 = "{hashlib.sha256(wheel.content).hexdigest()}" }}'
+            entries.append(_ARCHIVE_PATTERN.sub(f'archive = {{ path = "{wheel.name}", hashes = {hashes} }}', block))
         else:
             entries.append(_drop_unused_wheels(block, python))
             version = " ".join(filter(None, (package.get("version"), package.get("vcs", {}).get("commit-id"))))
             versions.setdefault(package["name"], set()).add(version)
-    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(entries)} if len(entries) > 1 else {}
-    if len(pip.get("text", "")) > MAX_FILE_CHARS:
+    if len(entries) == 1 and blocks:  # The header alone still says which versions of Python the project accepts.
+        entries = [f"{header.rstrip()}\npackages = []\n"]
+    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(entries)}
+    if len(pip["text"]) > MAX_FILE_CHARS:
         raise UnreadableFileError(
             f"{root / UV_LOCK} lists more than {MAX_FILE_CHARS // 1024} KiB of files; choose one version of Python "
             "with `uv python pin`, or fewer platforms with the setting `tool.uv.environments`"
         )
     pip |= {"python": python} if python else {}
     versions |= {"python": {python}} if python else {}
-    if builds_local:
-        pip |= _build_wheels(directories, versions)
+    wheels |= _build_wheels(directories, versions) if builds_local else {}
+    pip |= {"wheels": wheels} if wheels else {}
     return LockedSoftware({"pip": pip}, _join_versions(versions))
 
 
@@ -205,10 +219,10 @@ def _check_uv_lock(root: Path, result: subprocess.CompletedProcess[str]) -> None
 
 
 def _read_python_version(root: Path) -> str:
-    """Return the minor version of Python that a project pins, or an empty string."""
+    """Return the minor version of Python that a project pins, such as `3.13` or `3.14t`, or an empty string."""
     with suppress(OSError):
-        if found := re.search(r"^(?:cpython[@-]?)?(3\.\d+)", (root / ".python-version").read_text(), re.MULTILINE):
-            return found[1]
+        if found := _PYTHON_PIN_PATTERN.search((root / ".python-version").read_text()):
+            return f"{found[1]}t" if found[2] else found[1]
     return ""
 
 
@@ -218,9 +232,11 @@ def _drop_unused_wheels(block: str, python: str) -> str:
     def is_usable(line: str) -> bool:
         if (wheel := _WHEEL_LINE_PATTERN.match(line)) is None:
             return True
-        fits_python = (
-            not python or wheel["abi"] in ("none", "abi3") or wheel["python"] == f"cp{python.replace('.', '')}"
-        )
+        tag = f"cp{python.replace('.', '')}"
+        if python.endswith("t"):
+            fits_python = not {"none", "abi3t", tag}.isdisjoint(wheel["abi"].split("."))
+        else:
+            fits_python = not python or wheel["abi"] in ("none", "abi3") or wheel["python"] == tag
         return fits_python and _USED_PLATFORM_PATTERN.match(wheel["platform"]) is not None
 
     usable = "".join(filter(is_usable, block.splitlines(keepends=True)))
@@ -228,20 +244,35 @@ def _drop_unused_wheels(block: str, python: str) -> str:
     return _UNUSED_FIELD_PATTERN.sub("", usable if has_file else block)
 
 
-def _build_wheels(directories: Mapping[str, Path], versions: dict[str, set[str]]) -> dict[str, Json]:
+def _build_wheels(directories: Mapping[str, Path], versions: dict[str, set[str]]) -> dict[str, str]:
     """Return the field `wheels` for some local packages, and add their versions."""
     wheels = {}
-    for name, directory in directories.items():
-        if name == "warrener":  # Jobs get what they need of it from their worker.
-            continue
-        with TemporaryDirectory(prefix="warrener-") as output:
-            result = _run_uv(directory, "build", "--out-dir", output)
+    for package, directory in directories.items():
+        if package != "warrener":  # Jobs get what they need of it from their worker.
+            wheel = _read_wheel(package, directory)
+            wheels[wheel.name] = base64.b64encode(wheel.content).decode()
+            versions[package] = {wheel.version}
+    return wheels
+
+
+class _LocalWheel(NamedTuple):
+    name: str
+    content: bytes
+    version: str
+
+
+def _read_wheel(package: str, path: Path) -> _LocalWheel:
+    """Read a wheel, or build one from a directory or a source archive."""
+    if not path.exists():
+        raise UnreadableFileError(f"the lock file takes {package} from {path}, which does not exist")
+    with TemporaryDirectory(prefix="warrener-") as output:
+        if path.suffix != ".whl":
+            directory, source = (path, []) if path.is_dir() else (path.parent, ["--wheel", path.name])
+            result = _run_uv(directory, "build", "--out-dir", output, *source)
             if result.returncode:
-                raise UnreadableFileError(f"cannot build {name} for the hosts of the jobs: {result.stderr.strip()}")
-            (wheel,) = Path(output).glob("*.whl")
-            wheels[wheel.name] = base64.b64encode(wheel.read_bytes()).decode()
-            versions[name] = {f"{wheel.name.split('-')[1]} {_hash_wheel(wheel)}"}
-    return {"wheels": wheels} if wheels else {}
+                raise UnreadableFileError(f"cannot build {package} for the hosts of the jobs: {result.stderr.strip()}")
+            (path,) = Path(output).glob("*.whl")
+        return _LocalWheel(path.name, path.read_bytes(), f"{path.name.split('-')[1]} {_hash_wheel(path)}")
 
 
 def _hash_wheel(path: Path) -> str:
@@ -300,8 +331,8 @@ def _read_pixi_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
     conda: dict[str, Json] = {"lock": "\n".join(lines)}
     text = "".join(['lock-version = "1.0"\ncreated-by = "warrener"\n', *blocks])
     pip: dict[str, Json] = {"text": text} if _PACKAGE_HEADER in text else {}
-    if builds_local:
-        pip |= _build_wheels(directories, versions)
+    if builds_local and (wheels := _build_wheels(directories, versions)):
+        pip["wheels"] = wheels
     conda |= {"pip": pip} if pip else {}
     variables = _get_pixi_variables(root, manifest)
     conda |= {"variables": variables} if variables else {}

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
 import pytest
 from rattler import Subdir
+from uv import find_uv_bin
 
+from tests.support.wheels import write_wheel
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.targets.environments.base import EnvironmentRequest
 from warrener.workflows.lock_files import LockedSoftware, read_lock_file
@@ -84,3 +88,37 @@ def test_host_gets_the_first_variant_that_fits(tmp_path: Path, monkeypatch, caps
     pip = conda._select_platform(EnvironmentRequest("pip", text=fields["pip"]["text"]), capsys.readouterr().out)
 
     assert [package["version"] for package in tomllib.loads(pip.text)["packages"]] == expected
+
+
+def lock_uv_project(directory: Path, monkeypatch: pytest.MonkeyPatch, fields: str = "") -> LockedSoftware:
+    monkeypatch.setenv("UV_PYTHON", sys.executable)
+    monkeypatch.setenv("UV_OFFLINE", "1")
+    project = f'[project]\nname = "lab"\nversion = "1"\nrequires-python = ">=3.11"\n{fields}'
+    (directory / "pyproject.toml").write_text(project)
+    subprocess.run([find_uv_bin(), "lock", "--quiet"], cwd=directory, check=True)
+    return read_lock_file(directory / "uv.lock", directory, builds_local=False)
+
+
+@pytest.mark.parametrize(
+    ("pin", "expected"),
+    [("3.14.2", "3.14"), ("3.14t", "3.14t"), ("3.14.2t", "3.14t"), ("cpython-3.14.2+freethreaded-linux", "3.14t")],
+)
+def test_pinned_python_may_be_free_threaded(tmp_path: Path, monkeypatch, pin: str, expected: str) -> None:
+    (tmp_path / ".python-version").write_text(pin)
+    assert lock_uv_project(tmp_path, monkeypatch).fields["pip"]["python"] == expected
+
+
+def test_project_without_dependencies_still_requires_its_python(tmp_path: Path, monkeypatch) -> None:
+    text = lock_uv_project(tmp_path, monkeypatch).fields["pip"]["text"]
+    assert tomllib.loads(text)["requires-python"] == ">=3.11"
+
+
+def test_wheel_in_the_project_travels_with_the_workflow(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "vendor").mkdir()
+    write_wheel(tmp_path / "vendor", "tools", 1)
+    fields = 'dependencies = ["tools"]\n[tool.uv.sources]\ntools.path = "vendor/tools-1-py3-none-any.whl"'
+
+    pip = lock_uv_project(tmp_path, monkeypatch, fields).fields["pip"]
+
+    assert [*pip["wheels"]] == ["tools-1-py3-none-any.whl"]
+    assert tomllib.loads(pip["text"])["packages"][0]["archive"]["path"] == "tools-1-py3-none-any.whl"

@@ -125,10 +125,10 @@ async def receive_wheels(stream: Stream) -> None:
             wheels = select_wheels(request["lock"], request["python"]) if is_needed else []
             is_complete = requirements.exists() and not _list_missing(wheels)
             sources = [] if is_complete else [wheel for wheel in wheels if wheel.is_source]
-            python = ".".join(map(str, get_version(request["python"])))
+            python = ".".join(map(str, get_version(request["python"], request["lock"])))
             _send(writer, sources=sources, python=python)
             build_locks = json.loads(await reader.readline())["build_locks"]
-            tools = [wheel for lock in build_locks for wheel in select_wheels(lock, python)]
+            tools = [wheel for lock in build_locks for wheel in select_wheels(lock, request["python"] or python)]
             missing = _list_missing([*tools, *wheels])
             _send(writer, missing=missing)
             for wheel in missing:

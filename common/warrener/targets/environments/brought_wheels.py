@@ -9,13 +9,20 @@ from __future__ import annotations
 
 import hashlib
 import platform
+import re
+import shutil
 import sys
 import tomllib
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from warrener.core.errors import InvalidRequestError
+
+if TYPE_CHECKING:
+    from packaging.specifiers import SpecifierSet
+
+_MINOR_VERSIONS = range(30, 6, -1)
 
 
 class Wheel(NamedTuple):
@@ -39,7 +46,7 @@ def get_wheel_dir() -> Path:
 
 def locate_requirements(lock: str, python: str | None) -> Path:
     """Return the path of the file that replaces a `pylock.toml` for a version of Python, or else for this one."""
-    key = f"{platform.machine()} {get_version(python)} {lock.strip()}"
+    key = f"{platform.machine()} {get_version(python, lock)} {lock.strip()}"
     return get_wheel_dir() / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.txt"
 
 
@@ -60,8 +67,9 @@ def select_wheels(lock: str, python: str | None) -> list[Wheel]:
     from packaging.tags import compatible_tags, cpython_tags
     from packaging.utils import parse_wheel_filename
 
-    major, minor = version = get_version(python)
-    tags = [*cpython_tags(version), *compatible_tags(version, f"cp{major}{minor}")]
+    major, minor = version = get_version(python, lock)
+    abis = [f"cp{major}{minor}t"] if python and python.endswith("t") else None
+    tags = [*cpython_tags(version, abis), *compatible_tags(version, f"cp{major}{minor}")]
     ranks = {tag: len(tags) - position for position, tag in reversed([*enumerate(tags)])}
     environment = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.99"}
 
@@ -71,6 +79,8 @@ def select_wheels(lock: str, python: str | None) -> list[Wheel]:
     selected = []
     for package in tomllib.loads(lock).get("packages", ()):
         if "marker" in package and not Marker(package["marker"]).evaluate(environment):
+            continue
+        if "path" in package.get("archive", {}):  # It travels with the workflow.
             continue
         best = max((wheel for wheel in package.get("wheels", ()) if "url" in wheel), key=rank, default=None)
         if best is None or not rank(best):
@@ -89,9 +99,26 @@ def _get_file_name(wheel: dict[str, Any]) -> str:
     return unquote(urlsplit(wheel["url"]).path).rpartition("/")[2]
 
 
-def get_version(python: str | None) -> tuple[int, int]:
-    """Return the major and minor number of a version of Python, or else of this one."""
-    if not python or "." not in python:
-        return sys.version_info.major, sys.version_info.minor
-    major, minor, *_ = python.split(".")
-    return int(major), int(minor)
+def read_required_python(lock: str) -> SpecifierSet:
+    """Return the versions of Python that a `pylock.toml` accepts."""
+    from packaging.specifiers import SpecifierSet
+
+    found = re.search(r"^requires-python *= *[\"'](.*)[\"']", lock.partition("[[packages]]")[0], re.MULTILINE)
+    return SpecifierSet(found[1] if found else "", prereleases=True)
+
+
+def list_accepted_minors(required: SpecifierSet) -> list[int]:
+    """Return the minor numbers of Python 3 of which some release is accepted, the newest first."""
+    return [minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in required for patch in range(40))]
+
+
+def get_version(python: str | None, lock: str) -> tuple[int, int]:
+    """Return the major and minor number of a version of Python, or else of the one that this host uses for a lock."""
+    if python and "." in python:
+        major, minor, *_ = python.removesuffix("t").split(".")
+        return int(major), int(minor)
+    if platform.python_version() not in (required := read_required_python(lock)):
+        for number in list_accepted_minors(required):
+            if shutil.which(f"python3.{number}"):
+                return 3, number
+    return sys.version_info.major, sys.version_info.minor

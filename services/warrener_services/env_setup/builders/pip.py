@@ -11,6 +11,7 @@ import io
 import json
 import re
 import shlex
+import tomllib
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -28,7 +29,7 @@ from warrener.targets.environments.base import (
     EnvironmentBuildPlan,
     EnvironmentRequest,
 )
-from warrener.targets.environments.brought_wheels import locate_requirements
+from warrener.targets.environments.brought_wheels import list_accepted_minors, locate_requirements, read_required_python
 from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.workflows.spec.software import is_pylock
 
@@ -94,8 +95,8 @@ InstallerChoice = Literal["auto", "uv", "pip"]
 _PROBE_TIMEOUT_S = 60.0
 _PROBE_SCRIPT = """
 import json, os, platform, sys, sysconfig
-print(json.dumps([os.path.realpath(sys.executable), platform.python_version(), sys.implementation.name,
-                  sysconfig.get_platform()]))
+version = platform.python_version() + ("t" if sysconfig.get_config_var("Py_GIL_DISABLED") else "")
+print(json.dumps([os.path.realpath(sys.executable), version, sys.implementation.name, sysconfig.get_platform()]))
 """
 _LIST_SCRIPT = """
 import hashlib, importlib.metadata, os, re, sys
@@ -154,6 +155,11 @@ class _Python(NamedTuple):
     implementation: str
     platform: str
 
+    @property
+    def suffix(self) -> str:
+        """`t` for a free-threaded build, whose `version` ends with it."""
+        return "t" if self.version.endswith("t") else ""
+
 
 class PipBuilder(EnvironmentBuilder):
     """Builds Python virtual environments. With the installer `auto`, it uses uv on the hosts that have it."""
@@ -175,11 +181,11 @@ class PipBuilder(EnvironmentBuilder):
             raise ValueError(f"{requirement[:80]!r} is not a requirement such as numpy==2.1.3")
 
     async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
-        python = await _find_python(request.python, host)
+        python = await _find_python(request, host)
         # Packages that are built from source link against the libraries of the loaded modules.
         local = await hash_local_packages(request, host)
         platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", ""), *local])
-        details = {"site_packages": f"lib/python{python.version.rpartition('.')[0]}/site-packages"}
+        details = {"site_packages": f"lib/python{python.version.rpartition('.')[0]}{python.suffix}/site-packages"}
         return EnvironmentBuildPlan(platform, partial(self._install, request, python), "bin/python", details)
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
@@ -204,6 +210,8 @@ class PipBuilder(EnvironmentBuilder):
         Raises:
             TaskFailedError: If the installer fails. The cause is `ENV`.
         """
+        wheels = {name: await build.write_file(name, b64decode(content)) for name, content in request.wheels.items()}
+        locked = _list_locked_wheels(request.text) if wheels else {}
         if text := "\n".join((*request.requirements, request.text)).strip():
             name = "pylock.toml" if is_pylock(text) else "requirements.txt"
             options = ["--requirement", await build.write_file(name, text + "\n")]
@@ -219,11 +227,11 @@ class PipBuilder(EnvironmentBuilder):
                     str(brought.parent),
                     "--requirement",
                     str(brought),
+                    *(f"{wheels[name]}{marker}" for name, marker in locked.items() if name in wheels),
                 ]
             await self._run_installer(request, build, options)
-        if request.wheels:
-            wheels = [await build.write_file(name, b64decode(content)) for name, content in request.wheels.items()]
-            await self._run_installer(request, build, ["--no-deps", *wheels])
+        if own := [path for name, path in wheels.items() if name not in locked]:
+            await self._run_installer(request, build, ["--no-deps", *own])
 
     async def _run_installer(
         self, request: EnvironmentRequest, build: EnvironmentBuildContext, options: list[str]
@@ -256,6 +264,13 @@ class PipBuilder(EnvironmentBuilder):
         return found
 
 
+def _list_locked_wheels(text: str) -> dict[str, str]:
+    """Return the paths of the archives in a `pylock.toml`, each with its marker as the end of a requirement."""
+    packages = tomllib.loads(text).get("packages", ()) if is_pylock(text) else ()
+    local = (package for package in packages if "path" in package.get("archive", {}))
+    return {one["archive"]["path"]: f" ; {one['marker']}" if "marker" in one else "" for one in local}
+
+
 def _list_local_paths(request: EnvironmentRequest) -> list[str]:
     found = _LOCAL_PATH_PATTERN.finditer("\n".join((*request.requirements, request.text, request.constraints)))
     return sorted({one["path"] or one["locked"] or unquote(one["url"].rstrip(";")) for one in found})
@@ -279,23 +294,40 @@ async def list_python_packages(request: EnvironmentRequest, build: EnvironmentBu
     return sorted({*listing.stdout.splitlines()})
 
 
-async def _find_python(version: str | None, host: EnvironmentHost) -> _Python:
-    """Find the host's default Python, or one with a version such as `3.11`. Interpreters are never downloaded."""
-    numbers = version.split(".") if version else []
-    names = ["python" + ".".join(numbers[:length]) for length in range(len(numbers), 0, -1)]
-    for name in (*names, host.python):
+async def _find_python(request: EnvironmentRequest, host: EnvironmentHost) -> _Python:
+    """Find the requested Python, such as `3.11` or `3.14t`, or else the host's default. None is ever downloaded.
+
+    If a lock file does not accept the default, the newest one that it accepts takes its place.
+    """
+    version = request.python or ""
+    suffix = "t" if version.endswith("t") else ""
+    numbers = version.removesuffix("t").split(".") if version else []
+    required = read_required_python(request.text)
+    names = [f"python{'.'.join(numbers[:length])}{suffix}" for length in range(len(numbers), 0, -1)]
+    accepted = [f"3.{minor}" for minor in list_accepted_minors(required)] if required else []
+    others = [] if "." in version else [f"python{one}" for one in accepted]
+    for name in (*names, host.python, *others):
+        if name in others and await host.which(name) is None:
+            continue
         with suppress(TimeoutError):  # The shims of Python version managers sometimes fail or hang.
-            probe = host.run([name, "-I", "-S", "-c", _PROBE_SCRIPT], check=version is None)
+            probe = host.run([name, "-I", "-S", "-c", _PROBE_SCRIPT], check=not (version or required))
             result = await asyncio.wait_for(probe, _PROBE_TIMEOUT_S)
             if result.code == 0:
                 found = _Python(*json.loads(result.stdout.splitlines()[-1]))
-                if found.version.split(".")[: len(numbers)] == numbers:
+                release = found.version.rstrip("t+")
+                if (
+                    release.split(".")[: len(numbers)] == numbers
+                    and suffix in ("", found.suffix)
+                    and release in required
+                ):
                     return found
-    wanted = version or "3"
+    wanted = version or (accepted[-1] if accepted else "3")
+    condition = f" that meets the lock file's requires-python, {required}" if required else ""
+    package = f"python-freethreading={wanted[:-1]}" if suffix else f"python={wanted}"
     raise TaskFailedError(
         FailureCause.ENV,
-        f"there is no Python {wanted} on this host: install python{wanted}, load it with `modules`, "
-        f"or get it with `conda: [python={wanted}]`, beside which a uv project needs `pip: uv.lock`",
+        f"there is no Python {version or '3'} on this host{condition}: install python{wanted}, load it with `modules`, "
+        f"or get it with `conda: [{package}]`, beside which a uv project needs `pip: uv.lock`",
     )
 
 
