@@ -84,7 +84,7 @@ def _unless_installed(name: str, program: str, setup: str, url_variable: str = "
 
 
 def _unless_snakemake() -> str:
-    is_installed = (_TESTS.parent / ".warrener/snakemake/bin/snakemake").exists()
+    is_installed = (_TESTS.parent / ".warrener/snakemake-oldest/bin/snakemake").exists()
     return "" if is_installed else "Snakemake is not installed. Run `scripts/setup snakemake`."
 
 

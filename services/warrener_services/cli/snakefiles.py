@@ -21,6 +21,7 @@ from warrener.model.task_queues import LOCAL_TARGET
 from warrener.sdk.snakefile.controller import snakemake
 from warrener.sdk.snakefile.session import close_abandoned_sessions
 from warrener.sdk.snakefile.snakemake_command import DRY_RUN_OPTION, SnakemakeCommand
+from warrener.sdk.snakefile.snakemake_process import EXECUTOR_OPTION, build_variables
 from warrener_services.cli.input_parsing import read_params
 
 _REPORT_OPTION = "--report"
@@ -49,7 +50,8 @@ class SnakefileRequest:
         if program is None:
             return None
         command = SnakemakeCommand(self.snakefile, self.targets, self.config, self.options, on_cluster=self.on_cluster)
-        return subprocess.call([program, *command.build_args()], env=variables)  # noqa: S603
+        argv = [program, EXECUTOR_OPTION, *command.build_args()]
+        return subprocess.call(argv, env=build_variables(variables, command.host_cores))  # noqa: S603
 
     @contextmanager
     def unlock_after_interruption(self) -> Iterator[None]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -21,6 +22,7 @@ from tests.support.waiting import wait_until_sync
 pytestmark = [pytest.mark.snakemake, pytest.mark.slow]
 
 BIN = Path(__file__).parents[3] / ".warrener/snakemake/bin"
+OLDEST_BIN = BIN.parents[1] / "snakemake-oldest/bin"
 TIMEOUT_S = 240
 BLOCKING = """
     rule all:
@@ -38,9 +40,12 @@ BLOCKING = """
 """
 
 
-def create_project(directory: Path, snakefile: str, **env: str) -> Terminal:
+both_versions = pytest.mark.parametrize("programs", [BIN, OLDEST_BIN], ids=["newest", "oldest"])
+
+
+def create_project(directory: Path, snakefile: str, programs: Path = BIN, **env: str) -> Terminal:
     (directory / "Snakefile").write_text(dedent(snakefile))
-    return Terminal.create(directory, **{"PATH": f"{os.environ['PATH']}:{BIN}", **env})
+    return Terminal.create(directory, **{"PATH": f"{os.environ['PATH']}:{programs}", **env})
 
 
 @contextmanager
@@ -72,7 +77,8 @@ def list_tasks(terminal: Terminal) -> list[str]:
     return sorted(task["name"] for task in json.loads(terminal.check_output("status", "last", "--json"))["tasks"])
 
 
-def test_jobs_are_tasks_and_snakemake_agrees_with_the_results(tmp_path) -> None:
+@both_versions
+def test_jobs_are_tasks_and_snakemake_agrees_with_the_results(tmp_path, programs) -> None:
     terminal = create_project(
         tmp_path,
         """
@@ -96,6 +102,7 @@ def test_jobs_are_tasks_and_snakemake_agrees_with_the_results(tmp_path) -> None:
             localrule: True
             shell: "cat {input:q} > {output}"
         """,
+        programs,
     )
     (tmp_path / "lab.yaml").write_text("trim: {quality: 1, length: 50}")
     args = ("run", "Snakefile", "--params", "lab.yaml", "-p", "trim.quality=20", "--printshellcmds")
@@ -301,3 +308,53 @@ def test_missing_snakemake_says_what_to_install(tmp_path) -> None:
 
     assert done.returncode == 1
     assert "pip install snakemake" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("programs", "profile"), [(BIN, "cores: 3"), (OLDEST_BIN, "jobs: 3")], ids=["newest", "oldest"]
+)
+def test_profile_limits_the_threads_of_all_jobs(tmp_path, programs, profile) -> None:
+    snakefile = """
+        rule all:
+            input: "a", "b"
+        rule work:
+            output: "{name,[ab]}"
+            threads: 8
+            shell: "echo {threads} > {output}"
+    """
+    (tmp_path / "profiles/default").mkdir(parents=True)
+    (tmp_path / "profiles/default/config.yaml").write_text(profile)
+    terminal = create_project(tmp_path, snakefile, programs)
+
+    terminal.check_output("run", "Snakefile")
+
+    assert (tmp_path / "a").read_text() == "3\n"
+    (log,) = tmp_path.glob(".snakemake/log/*")
+    assert re.findall(r"Execute (\d+) jobs", log.read_text()) == ["1", "1", "1"]
+
+
+@both_versions
+def test_groups_are_ignored_on_one_host_but_pipes_work(tmp_path, programs) -> None:
+    snakefile = """
+        rule last:
+            input: "a", "b"
+            output: "out"
+            group: "g"
+            shell: "cat {input} > {output}"
+        rule first:
+            output: "a"
+            group: "g"
+            shell: "echo 1 > {output}"
+        rule write:
+            input: "a"
+            output: pipe("p")
+            shell: "cat {input} > {output}"
+        rule read:
+            input: "p"
+            output: "b"
+            shell: "cat {input} > {output}"
+    """
+    terminal = create_project(tmp_path, snakefile, programs)
+    terminal.check_output("run", "Snakefile", "--cores", "2", "--dry-run")
+    terminal.check_output("run", "Snakefile", "--cores", "2")
+    assert (tmp_path / "out").read_text() == "1\n1\n"

@@ -31,7 +31,7 @@ def _project(tmp_path, monkeypatch) -> None:
 def test_unknown_options_go_to_snakemake(monkeypatch, typed, expected) -> None:
     program = Path("bin/snakemake")
     program.parent.mkdir()
-    program.write_text('#!/bin/sh\nshift 4; echo "$@" > args\n')
+    program.write_text('#!/bin/sh\nshift 3; echo "$@" > args\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", str(program.parent.absolute()))
 
@@ -43,7 +43,7 @@ def test_unknown_options_go_to_snakemake(monkeypatch, typed, expected) -> None:
 def test_snakefile_is_found_in_the_standard_layout(monkeypatch) -> None:
     Path("workflow").mkdir()
     Path("Snakefile").rename("workflow/Snakefile")
-    Path("snakemake").write_text('#!/bin/sh\necho "$4" > args\n')
+    Path("snakemake").write_text('#!/bin/sh\necho "$3" > args\n')
     Path("snakemake").chmod(0o755)
     monkeypatch.setenv("PATH", str(Path.cwd()))
 
@@ -57,16 +57,18 @@ def test_own_values_join_those_of_the_user() -> None:
 
     args = SnakemakeCommand("Snakefile", [], {"n": "007"}, options, on_cluster=True).build_args(["out"])
 
-    assert args[2:4] + args[5:] == ["--configfile", "a.yaml", "-R", "align", "out", "-k"]
-    assert json.loads(Path(args[4]).read_text()) == {"n": "007"}
+    assert args[1:3] + args[4:] == ["--configfile", "a.yaml", "-R", "align", "out", "-k"]
+    assert json.loads(Path(args[3]).read_text()) == {"n": "007"}
 
 
 def test_later_snakemake_forces_only_what_remains() -> None:
     command = SnakemakeCommand("Snakefile", ["all"], {}, ["-F", "-R", "align", "sort", "-k"], on_cluster=True)
 
-    assert command.build_args(["out"], forces_only_these=True)[2:] == ["-k", "--forcerun", "out", "--", "all"]
+    assert command.build_args(["out"], forces_only_these=True)[1:] == ["-k", "--forcerun", "out", "--", "all"]
 
 
 def test_old_snakemake_is_refused() -> None:
-    assert "needs Snakemake 9 or later, but found 7.32.4" in describe_unsupported("7.32.4")
+    assert "needs Snakemake 9.13.5 or later, but found 7.32.4" in describe_unsupported("7.32.4")
+    assert "but found 9.13.4" in describe_unsupported("9.13.4")
+    assert describe_unsupported("9.13.5") == ""
     assert describe_unsupported("10.0.0") == ""

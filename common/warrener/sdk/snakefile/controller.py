@@ -78,7 +78,8 @@ def run_snakefile(
     results = [*map(Path, conversation.end["results"])]
     if report:
         program, args = conversation.end["command"]
-        script = build_script([*program, f"--report={os.path.abspath(report)}", *args])  # It may change its directory.
+        path = os.path.abspath(report)  # Snakemake may change its directory.
+        script = build_script([*program, "--cores=all", f"--report={path}", *args])  # A rule may use `workflow.cores`.
         in_project = shell.options(name="report", target="local", workdir="project", cache=False)
         results.append(in_project(script, outputs=Path(report)))
     return results
@@ -123,7 +124,7 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
             forced = [] if command.is_dry_run else session.take_finished_jobs()
             remaining = forced_jobs.list_remaining()
             args = command.build_args([*forced, *(remaining or ())], forces_only_these=remaining is not None)
-            process = SnakemakeProcess(program, args, session.directory, session.lock)
+            process = SnakemakeProcess(program, args, command.host_cores, session.directory, session.lock)
             try:
                 with _clean_up_on_sigterm(process, session, conversation):
                     results = _serve(process, session, conversation, command)
@@ -187,8 +188,9 @@ def _serve(
                     ForcedJobs(conversation.chain_name).record(message["planned"])
         if not process.has_started:
             session.note_snakemake_locks()
-        for job in () if command.on_cluster else jobs:
-            job["fields"] = drop_cluster_limits(job["fields"])
+        if command.host_cores is not None:
+            for job in jobs:
+                job["fields"] = drop_cluster_limits(job["fields"], command.host_cores)
         if jobs or conversation.active:
             wait_s = _MIN_WAIT_S if jobs else wait_s
             ended = conversation.exchange(jobs, str(session.directory / WRAPPER), wait_s)

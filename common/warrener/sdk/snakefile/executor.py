@@ -31,6 +31,7 @@ from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
 from snakemake_interface_executor_plugins.settings import CommonSettings
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.sdk.snakefile.adaptation import adapt_snakemake
 from warrener.sdk.snakefile.forced_jobs import PlannedOutput
 from warrener.sdk.snakefile.job_identity import compute_fingerprint, get_rule, get_wildcards
 from warrener.sdk.snakefile.job_resources import convert_resources
@@ -78,10 +79,12 @@ def connect() -> None:
     if problem := describe_unsupported(version("snakemake")):
         sys.exit(problem)
     if LINK_VARIABLE in os.environ:  # A rule may start a further Snakemake, which inherits `sys.path`.
-        descriptor, session, python_path = json.loads(os.environ.pop(LINK_VARIABLE))
+        settings = json.loads(os.environ.pop(LINK_VARIABLE))
         del os.environ["PYTHONPATH"]
-        os.environ.update({"PYTHONPATH": python_path} if python_path else {})
-        _links.append(_Link(descriptor, session))
+        os.environ.update({"PYTHONPATH": settings["python_path"]} if settings["python_path"] else {})
+        adapt_snakemake(settings["host_cores"])
+        if "link" in settings:  # A dry run needs none.
+            _links.append(_Link(*settings["link"]))
 
 
 class Executor(RemoteExecutor):

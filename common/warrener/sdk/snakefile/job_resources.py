@@ -58,9 +58,10 @@ def convert_resources(rule: str, cpus: int | None, resources: Mapping[str, Any])
     return {"resources": request, "target_options": options, **timeout}
 
 
-def drop_cluster_limits(fields: Mapping[str, Any]) -> dict[str, Any]:
+def drop_cluster_limits(fields: Mapping[str, Any], host_cores: int) -> dict[str, Any]:
     """Return the result of `convert_resources` for a job on this host, where Snakemake would enforce no limits."""
-    return {"resources": {name: value for name, value in fields["resources"].items() if name in ("cpus", "gpus")}}
+    resources = {name: value for name, value in fields["resources"].items() if name in ("cpus", "gpus")}
+    return {"resources": resources | {"cpus": min(resources["cpus"], host_cores)}}  # A profile may promise more.
 
 
 def _parse_slurm_extra(rule: str, text: str) -> dict[str, Any]:

@@ -13,7 +13,6 @@ from warrener.core.system.host import count_cpus
 from warrener.sdk.snakefile.session import STATE_DIR, was_interrupted
 
 DRY_RUN_OPTION = "--dry-run"
-_CLUSTER_JOBS = 500
 _FORCE_FLAGS = ("--force", "-f", "--forceall", "-F")
 _FORCERUN_NAMES = ("--forcerun", "-R")
 
@@ -22,6 +21,7 @@ class SnakemakeCommand:
     """The arguments of `run_snakefile`, as Snakemake takes them.
 
     Attributes:
+        host_cores: The number of cores that the jobs share, or None if they go to a cluster.
         is_forcing: Whether the user's options make jobs run that are up to date.
     """
 
@@ -32,9 +32,8 @@ class SnakemakeCommand:
         if isinstance(targets, str) or isinstance(options, str):
             raise TypeError("targets and options are lists, such as ['report.html'] and ['--keep-going']")
         # On one host, `--resources mem_mb=` limits all jobs together.
-        on_one_host = [f"--jobs={count_cpus()}", f"--cores={count_cpus()}", "--set-resource-scopes=mem_mb=global"]
-        limits = [f"--jobs={_CLUSTER_JOBS}"] if on_cluster else on_one_host
-        self.on_cluster = on_cluster
+        limits = [] if on_cluster else ["--set-resource-scopes=mem_mb=global"]
+        self.host_cores = None if on_cluster else count_cpus()
         self.is_dry_run = DRY_RUN_OPTION in options
         self.is_forcing = _drop_forcing(options) != [*options]
         self._options = [*limits, f"--snakefile={os.fspath(snakefile)}", *options]

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from pathlib import Path
@@ -27,7 +27,8 @@ MISSING_MESSAGE = (
     "Snakemake is not installed in the project's environment; run `pip install snakemake` there, or add snakemake to "
     "the project's uv.lock or pixi.lock"
 )
-_OLDEST_VERSION = 9
+EXECUTOR_OPTION = "--executor=warrener-run"
+_OLDEST_VERSION = (9, 13, 5)
 _TAIL_LINES = 60
 _ERROR_PATTERN = re.compile(r"^(\w+(Error|Exception)\b|Error in |snakemake: error:)", re.MULTILINE)
 _USAGE_START = "usage: snakemake"
@@ -57,10 +58,21 @@ def find_snakemake() -> list[str]:
 
 def describe_unsupported(version: str) -> str:
     """Return an error message if Warrener cannot use a version of Snakemake."""
-    major = version.partition(".")[0]
-    if not major.isdecimal() or int(major) >= _OLDEST_VERSION:
+    found = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
+    if found is None or tuple(map(int, found.groups())) >= _OLDEST_VERSION:
         return ""
-    return f"Warrener needs Snakemake {_OLDEST_VERSION} or later, but found {version}; run `pip install -U snakemake`"
+    oldest = ".".join(map(str, _OLDEST_VERSION))
+    return f"Warrener needs Snakemake {oldest} or later, but found {version}; run `pip install -U snakemake`"
+
+
+def build_variables(variables: Mapping[str, str], host_cores: int | None, **settings: object) -> dict[str, str]:
+    """Return the environment of a Snakemake that is to load the executor, whose `connect` reads the settings."""
+    earlier = variables.get("PYTHONPATH", "")
+    return {
+        **variables,
+        "PYTHONPATH": os.pathsep.join(filter(None, [str(Path(__file__).parent / "plugin"), earlier])),
+        LINK_VARIABLE: json.dumps({"python_path": earlier, "host_cores": host_cores, **settings}),
+    }
 
 
 class SnakemakeProcess:
@@ -71,6 +83,7 @@ class SnakemakeProcess:
     Args:
         program: The result of `find_snakemake`.
         args: Its arguments.
+        host_cores: That attribute of its `SnakemakeCommand`.
         session: The directory for its job scripts.
         lock: A descriptor that stays open for as long as it lives.
 
@@ -79,7 +92,9 @@ class SnakemakeProcess:
         has_started: Whether it has accepted its options and the Snakefile, and has locked the directory.
     """
 
-    def __init__(self, program: Sequence[str], args: Sequence[str], session: Path, lock: int) -> None:
+    def __init__(
+        self, program: Sequence[str], args: Sequence[str], host_cores: int | None, session: Path, lock: int
+    ) -> None:
         self.has_ended = False
         self.has_started = False
         self._held: list[str] = []
@@ -89,15 +104,10 @@ class SnakemakeProcess:
         self._received = b""
         self._tail = deque[str](maxlen=_TAIL_LINES)
         self._redactor = SecretRedactor(())
-        earlier = os.environ.get("PYTHONPATH", "")
-        variables = {
-            "PYTHONPATH": os.pathsep.join(filter(None, [str(Path(__file__).parent / "plugin"), earlier])),
-            LINK_VARIABLE: json.dumps([theirs.fileno(), str(session), earlier]),
-        }
         with theirs:
             self._process = subprocess.Popen(  # noqa: S603
-                [*program, "--executor=warrener-run", *args],
-                env=os.environ | variables,
+                [*program, EXECUTOR_OPTION, *args],
+                env=build_variables(os.environ, host_cores, link=[theirs.fileno(), str(session)]),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
