@@ -102,6 +102,7 @@ class Delivery:
     def place(
         self, entries: Iterable[Entry], run: Publication | None = None, *,
         is_stale: Callable[[str], bool] | None = None, units: Collection[str] = (), keeps_changes: bool = False,
+        has_copy: Callable[[str], bool] | None = None,
     ) -> None:  # fmt: skip
         """Give each path its entry's content and mode. One that already has them is left alone, and needs no content.
 
@@ -111,6 +112,7 @@ class Delivery:
             is_stale: Says which paths of earlier deliveries to remove, unless they were published.
             units: The units that this run has produced. `is_stale` also decides about their published members.
             keeps_changes: Whether to leave the files alone that someone else has written.
+            has_copy: Says whether a content is kept elsewhere, if the delivery's own store is only temporary.
 
         Raises:
             ContentNeededError: If the store lacks a content. No file has been replaced then.
@@ -142,7 +144,7 @@ class Delivery:
         if missing := self._store.find_missing({entry.key for entry in files if not entry.source}):
             raise ContentNeededError([entry for entry in files if entry.key in missing])
         if changes or plan.stale:
-            self._change(changes, plan)
+            self._change(changes, plan, has_copy or self._store.has_copy)
         else:
             with suppress(FileNotFoundError), _open_path(self._directory) as root:
                 shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=root)
@@ -196,14 +198,14 @@ class Delivery:
                 message = f"cannot write {entry.path}: {own} is one of Warrener's own directories; use another path"
                 raise TaskFailedError(FailureCause.REJECTED, message)
 
-    def _change(self, changes: Sequence[Entry], plan: DeliveryPlan) -> None:
+    def _change(self, changes: Sequence[Entry], plan: DeliveryPlan, has_copy: Callable[[str], bool]) -> None:
         with _open_path(self._directory, create=True) as root, self._open_temporary_dir(root) as temporary:
             for number, entry in enumerate(changes):
                 self._create(entry, str(number), temporary)
             self._save()
             sync_filesystem(temporary)
             for name in plan.stale:
-                self._remove(name, is_orphan=name in plan.orphans)
+                self._remove(name, has_copy, is_orphan=name in plan.orphans)
             self.close()
             self._real_dirs = {"": self._directory}  # A directory may have been removed under another spelling.
             for number, entry in enumerate(changes):
@@ -262,13 +264,13 @@ class Delivery:
                 self._store.digests.remember(stats, entry.digest)
         self.changed.append(entry.path)
 
-    def _remove(self, name: str, *, is_orphan: bool) -> None:
+    def _remove(self, name: str, has_copy: Callable[[str], bool], *, is_orphan: bool) -> None:
         """Remove an earlier result, and the directories that this leaves empty."""
         found = self._inspect(name, is_followed=True)
         if found is not None and found.kind != "directory":
             self._check_allowed(found)
             is_own = self._record.has_written(found)
-            is_spare = found.kind == "link" or (not is_orphan and self._store.has_copy(found.key))
+            is_spare = found.kind == "link" or (not is_orphan and has_copy(found.key))
             self._clear(found, is_replaceable=is_own and is_spare)
             if is_own and not is_spare:
                 self.retired[name] = self.backups.pop(name)

@@ -119,6 +119,7 @@ def download_results(
 
 
 def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: Callable[[str], None]) -> PublishedFiles:
+    from warrener.client.stored_copies import StoredCopies
     from warrener.client.transfer_progress import TransferProgress
     from warrener.core.shell_and_paths import normalize_path
     from warrener.files.delivery import ContentNeededError, open_delivery
@@ -138,7 +139,7 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
         try:
             destination = directory / to
             with open_delivery(destination, store, directory) as delivery:
-                delivery.place(results.entries, results.run)
+                delivery.place(results.entries, results.run, has_copy=StoredCopies(directory).has)
             break
         except ContentNeededError as error:
             needed = {entry.digest: entry for entry in error.entries}
