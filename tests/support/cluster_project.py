@@ -1,4 +1,4 @@
-"""An ordinary user's project, with a Slurm cluster behind SSH."""
+"""An ordinary user's project, with a host behind SSH that may be a Slurm cluster."""
 
 from __future__ import annotations
 
@@ -88,11 +88,11 @@ class Project:
 
 
 @contextmanager
-def open_project(slurm: SlurmServer, remote_env: str = "") -> Iterator[Project]:
+def open_project(slurm: SlurmServer | None = None, remote_env: str = "") -> Iterator[Project]:
     """Yield a new project. `remote_env` has further variables of the host, as `NAME=VALUE ...`."""
     account = get_ordinary_account()
     directory, remote = account.make_directory(), account.make_directory()
-    variables = f"HOME={remote} SLURM_CONF={slurm.env['SLURM_CONF']} {remote_env}"
+    variables = f"HOME={remote} {remote_env}" + (f" SLURM_CONF={slurm.env['SLURM_CONF']}" if slurm else "")
     sshd = SshServer(remote / "sshd", user=account.name, SetEnv=variables)
     sshd.start()
     config = sshd.client / "config"
@@ -101,7 +101,7 @@ def open_project(slurm: SlurmServer, remote_env: str = "") -> Iterator[Project]:
     env = {"HOME": str(directory), "PATH": f"{account.python.parent}:/usr/bin:/bin", "WARRENER_SSH": str(sshd.client)}
     env["WARRENER_IDLE_TIMEOUT"] = "0"
     env |= {"WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"}
-    project = Project(directory, remote, {**slurm.env, **env}, sshd)
+    project = Project(directory, remote, {**(slurm.env if slurm else {}), **env}, sshd)
     try:
         yield project
     finally:

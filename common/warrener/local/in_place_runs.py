@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from warrener.client.remote.locations import find_project
 from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError, NotFoundError
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.files.patterns import is_selected
+from warrener.files.patterns import PathPatterns, is_selected
 from warrener.local.published_files import list_published_files
 from warrener.model.run_states import RunState
 from warrener.model.task_kinds import PUBLISH_TASK_NAME, TaskKind
@@ -109,10 +109,10 @@ def receive_results(
     found = find_in_place_run(client, run, project)
     if found is None:
         return summary
-    requested, directories = _list_requested(
-        client, run, found, definition or _load_definition(client, run, found), notify
-    )
-    if not requested:
+    definition = definition or _load_definition(client, run, found)
+    requested, directories = _list_requested(client, run, found, definition, notify)
+    logs = _list_logs(definition, run, found) if run.state == RunState.FAILED else []
+    if not requested and not logs:
         return summary
     command = ["warrener", "status", run.id, "--watch"]
     if (project := found.project) is None:
@@ -122,7 +122,7 @@ def receive_results(
         return summary
 
     def plan(files: Synchronization) -> Synchronization:
-        files.plan_receiving(requested, directories)
+        files.plan_receiving(requested, directories, logs)
         return files
 
     try:
@@ -169,6 +169,7 @@ def _list_requested(
     names = _list_reported(client, run) if has_driver(fields) else []
     paths = list[str]()
     directories = list[str]()
+    private = list[str]()
     if (published := list_published_files(client, run.id)) is not None and not is_url(published.directory):
         results = [posixpath.relpath(path, published.directory) for path in published.paths]
         if published.omitted:
@@ -180,37 +181,55 @@ def _list_requested(
         if "selection" in fields:  # The user has named these, so they come back as they are.
             written = [pattern for job in _iter_jobs(definition, run) if job.is_in_project for pattern in job.outputs]
             names += (name for name in results if any(is_selected(name, pattern) for pattern in written))
+    elif fields.get("publish") and run.state == RunState.FAILED and published is None:
+        patterns = client.get_task_inputs(run.id, PUBLISH_TASK_NAME).spec["publish"]["files"]
+        for job in _iter_jobs(definition, run):  # Nothing is published, so they come back where their jobs put them.
+            outputs = (path for pattern in job.outputs for path in files.match(pattern))
+            wanted = filter(PathPatterns(map(normalize_path, patterns)).overlaps, outputs)
+            (names if job.is_in_project else private).extend(wanted)
     elif not fields.get("publish"):
-        private = list[str]()
         for job in _iter_jobs(definition, run):
             outputs = (path for pattern in job.outputs for path in files.match(pattern))
             final = (path for path in outputs if not any(is_selected(path, pattern) for pattern in job.consumed))
             (names if job.is_in_project else private).extend(final)
-        if private:
-            notify(
-                f"Not brought back, because it was made in a private directory: {format_names(private)}. Add it to "
-                f"`publish`, or use `warrener runs download {run.id} PATH`."
-            )
+    if private:
+        advice = "Use" if fields.get("publish") else "Add it to `publish`, or use"
+        notify(
+            f"Not brought back, because it was made in a private directory: {format_names(private)}. "
+            f"{advice} `warrener runs download {run.id} PATH`."
+        )
     paths += (posixpath.join(found.directory, name) for name in names)
     return sorted({*map(posixpath.normpath, paths)}), directories
 
 
-def _list_reported(client: Client, run: RunDetailView) -> list[str]:
-    """Return the paths of a workflow function that has returned `{"results": [PATH, ...]}`, as a Snakefile's does."""
-    if run.state != RunState.SUCCEEDED:
-        return []
-    from warrener.local.results import load_run_result
+def _list_logs(definition: WorkflowDefinition, run: RunDetailView, found: InPlaceRun) -> list[str]:
+    """Return the patterns of the field `log` of the jobs in the project, relative to the project."""
+    logs = (pattern for job in _iter_jobs(definition, run) if job.is_in_project for pattern in job.logs)
+    return [posixpath.normpath(posixpath.join(found.directory, pattern)) for pattern in logs]
 
-    value = load_run_result(client, run.id)
-    results = value.get("results") if isinstance(value, dict) else None
+
+def _list_reported(client: Client, run: RunDetailView) -> list[str]:
+    """Return the paths that a workflow function has reported, as a Snakefile's does.
+
+    It either returns `{"results": [PATH, ...]}`, or raises an exception with the attribute `finished_results`.
+    """
+    from warrener.local.results import load_run_exception, load_run_result
+
+    results = None
+    if run.state == RunState.SUCCEEDED:
+        value = load_run_result(client, run.id)
+        results = value.get("results") if isinstance(value, dict) else None
+    elif run.state == RunState.FAILED:
+        results = getattr(load_run_exception(client, run.id), "finished_results", None)
     return [str(path) for path in results if isinstance(path, str | Path)] if isinstance(results, list) else []
 
 
 class _Job(NamedTuple):
-    """The patterns of a job's outputs, and of those that are temporary or that the tasks after it read."""
+    """The patterns of a job's outputs, of those that are temporary or that the tasks after it read, and of its logs."""
 
     outputs: list[str]
     consumed: list[str]
+    logs: list[str]
     is_in_project: bool
 
 
@@ -234,7 +253,9 @@ def _iter_jobs(definition: WorkflowDefinition, run: RunDetailView) -> Iterator[_
     for task in templates:
         if task.kind is TaskKind.JOB:
             consumed = [*read.get(task.n, ()), *render(task.n, "temporary")]
-            yield _Job(render(task.n, "outputs"), consumed, task.spec.get("workdir") == "project")
+            yield _Job(
+                render(task.n, "outputs"), consumed, render(task.n, "log"), task.spec.get("workdir") == "project"
+            )
 
 
 class _RunFiles:

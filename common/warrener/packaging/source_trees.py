@@ -11,12 +11,13 @@ import subprocess
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from fnmatch import fnmatchcase
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import GIT_REPOSITORY_ENV_VARS
 from warrener.files.manifest import PARAM_FILES_DIR
+from warrener.files.patterns import iter_parents
 from warrener.fs.safe_io import read_bytes
 
 GIT_PREFIX = "git+"
@@ -147,14 +148,20 @@ def _read_ignore_patterns(directory: Path) -> list[str]:
     return [line.strip().rstrip("/") for line in lines if not line.startswith("#")]
 
 
-def is_ignored(directory: Path, name: str) -> bool:
-    """Return whether a `.warrenerignore` in a directory, or on the way from there to a file, excludes that file."""
+def find_ignore_rule(directory: Path, name: str) -> bool | None:
+    """Return whether the `.warrenerignore` files from a directory down to a file exclude it, or None if none says."""
     parts = name.split("/")
+    verdict = None
     for start in range(len(parts)):
         patterns = _read_ignore_patterns(directory.joinpath(*parts[:start]))
-        if any(_is_excluded("/".join(parts[start : end + 1]), patterns) for end in range(start, len(parts))):
-            return True
-    return False
+        for end in range(start, len(parts)):
+            verdict = _apply_patterns("/".join(parts[start : end + 1]), patterns, inherited=verdict)
+    return verdict
+
+
+def is_ignored(directory: Path, name: str) -> bool:
+    """Return whether a `.warrenerignore` in a directory, or on the way from there to a file, excludes that file."""
+    return bool(find_ignore_rule(directory, name))
 
 
 def list_tree_files(
@@ -164,8 +171,12 @@ def list_tree_files(
     strict: bool = True,
     exclude: Collection[str] = (),
     markers: Collection[str] = (),
+    inputs: Collection[str] = (),
+    left_out: dict[str, str] | None = None,
 ) -> Iterator[str]:
     """Yield the relative paths of the files below a directory that neither git nor `.warrenerignore` ignores.
+
+    `.warrenerignore` overrules git, so its `!PATTERN` includes a file that git ignores.
 
     Args:
         directory: The directory.
@@ -173,31 +184,50 @@ def list_tree_files(
         strict: Whether it is an error if git ignores the whole directory, or cannot say what it ignores.
         exclude: Further patterns to leave out.
         markers: Further names of files whose directories are left out.
+        inputs: Files and directories to include even if git ignores them.
+        left_out: Gets the ignored paths, each with `Git` or `.warrenerignore`. A directory may still have exceptions.
     """
-    patterns = [*_ALWAYS_EXCLUDED, *exclude, *_read_ignore_patterns(directory)]
+    patterns = _read_ignore_patterns(directory)
+    has_exceptions = any(pattern.startswith("!") for pattern in patterns)
+    above_inputs = {parent for name in inputs for parent in iter_parents(name)}
     ignored = set[str]()
-    pending = [directory]
     with nullcontext() if strict else suppress(InvalidRequestError):
         ignored = list_git_ignored(directory)
+    pending: list[tuple[Path, bool | None]] = [(directory, None)]
     while pending:
-        for path in pending.pop().iterdir():
+        parent, inherited = pending.pop()
+        for path in parent.iterdir():
             name = str(path.relative_to(directory))
             if (
-                name in ignored
-                or path in skip
-                or _is_excluded(name, patterns)
-                or any((path / marker).exists() for marker in (*_EXCLUDED_DIR_MARKERS, *markers))
+                path in skip
+                or any(_matches(name, pattern) for pattern in (*_ALWAYS_EXCLUDED, *exclude))
+                or any(os.path.exists(path / marker) for marker in (*_EXCLUDED_DIR_MARKERS, *markers))  # noqa: PTH110 - it must not raise
             ):
                 continue
-            if path.is_dir() and not path.is_symlink():
-                pending.append(path)
+            verdict = _apply_patterns(name, patterns, inherited=inherited)
+            lineage = (name, *iter_parents(name))
+            is_left_out = verdict
+            if verdict is None:
+                is_left_out = not ignored.isdisjoint(lineage) and not any(one in inputs for one in lineage)
+            if is_left_out and left_out is not None:
+                left_out[name] = IGNORE_FILE if verdict else "Git"
+            if not path.is_dir() or path.is_symlink():
+                if not is_left_out:
+                    yield name
+            elif not is_left_out:
+                pending.append((path, verdict))
                 # The outer repository does not report ignored files inside a nested one.
                 if os.path.lexists(path / ".git"):
                     ignored |= {f"{name}/{inner}" for inner in list_git_ignored(path)}
-            else:
-                yield name
+            elif (has_exceptions or name in above_inputs) and os.access(path, os.R_OK | os.X_OK):
+                pending.append((path, verdict))
 
 
-def _is_excluded(name: str, patterns: Sequence[str]) -> bool:
-    basename = PurePosixPath(name).name
-    return any(fnmatchcase(name if "/" in pattern else basename, pattern.removeprefix("/")) for pattern in patterns)
+def _apply_patterns(name: str, patterns: Sequence[str], *, inherited: bool | None) -> bool | None:
+    """Return whether the last pattern that matches a path excludes it, or else what holds for its directory."""
+    matching = (pattern for pattern in reversed(patterns) if _matches(name, pattern.removeprefix("!")))
+    return next((not pattern.startswith("!") for pattern in matching), inherited)
+
+
+def _matches(name: str, pattern: str) -> bool:
+    return fnmatchcase(name if "/" in pattern else name.rpartition("/")[2], pattern.removeprefix("/"))

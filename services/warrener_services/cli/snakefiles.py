@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from warrener.client.local_snakemake import run_local_snakemake
 from warrener.client.workflow_files import LoadedWorkflow, load_built_in_workflow
 from warrener.config.config_file import load_configuration
 from warrener.core.errors import InvalidRequestError
 from warrener.formats.json_utils import Json
-from warrener.fs.project_environment import activate, find_inactive_venv
 from warrener.model.ids import sanitize_name
 from warrener.model.task_queues import LOCAL_TARGET
 from warrener.sdk.snakefile.controller import snakemake
 from warrener.sdk.snakefile.session import close_abandoned_sessions
 from warrener.sdk.snakefile.snakemake_command import DRY_RUN_OPTION, SnakemakeCommand
-from warrener.sdk.snakefile.snakemake_process import EXECUTOR_OPTION, build_variables
 from warrener_services.cli.input_parsing import read_params
 
 _REPORT_OPTION = "--report"
@@ -45,13 +41,8 @@ class SnakefileRequest:
 
     def run_dry(self) -> int | None:
         """Let the project's Snakemake show its plan, and return its exit code, or None if only a worker has one."""
-        variables = activate(os.environ, find_inactive_venv(Path.cwd(), os.environ))
-        program = shutil.which("snakemake", path=f"{variables.get('PATH', '')}:{Path(sys.executable).parent}")
-        if program is None:
-            return None
         command = SnakemakeCommand(self.snakefile, self.targets, self.config, self.options, on_cluster=self.on_cluster)
-        argv = [program, EXECUTOR_OPTION, *command.build_args()]
-        return subprocess.call(argv, env=build_variables(variables, command.host_cores))  # noqa: S603
+        return run_local_snakemake(command)
 
     @contextmanager
     def unlock_after_interruption(self) -> Iterator[None]:

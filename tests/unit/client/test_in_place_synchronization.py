@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 import socket
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -53,9 +55,9 @@ class Directories:
     def open(self, *choose: str) -> AbstractContextManager[Synchronization]:
         return open_synchronization(cast("RemoteServerSession", self), self.here, choose, self.messages.append)
 
-    def send(self, *choose: str, declared: tuple[str, ...] = ()) -> None:
+    def send(self, *choose: str, declared: tuple[str, ...] = (), inputs: tuple[str, ...] = ()) -> None:
         with self.open(*choose) as files:
-            files.plan_sending(lambda: declared)
+            files.plan_sending(lambda: declared, lambda: inputs)
             files.apply()
 
     def receive(self, *requested: str) -> None:
@@ -220,3 +222,68 @@ def test_result_is_written_only_among_the_files_of_the_project(sides: Directorie
     with pytest.raises(ConflictError, match="the project"):
         sides.receive(path)
     assert read(tmp_path / "outside") == {}
+
+
+def ignore_in_git(sides: Directories, patterns: str) -> None:
+    subprocess.run(["git", "init", "-q", sides.here], check=True)
+    (sides.here / ".git/info/exclude").write_text(patterns)
+
+
+def test_input_that_git_ignores_is_sent_and_the_rest_is_named(sides: Directories) -> None:
+    ignore_in_git(sides, "data\nscratch\nlink")
+    write(sides.here, {"data/a": "1", "data/b": "", "data/c": "", "scratch/x/y": "", ".warrenerignore": "c"})
+    (sides.here / "link").symlink_to(sides.there)
+    sides.send(inputs=("data/a", "data/c", "link"))
+    assert read(sides.there) == {"data/a": "1"}
+    assert sides.messages[:2] == [
+        "Not sent, because Git ignores it: link, scratch, data/b. To send one, add the line !PATH to .warrenerignore.",
+        "Not sent, because .warrenerignore ignores it: data/c.",
+    ]
+
+
+def test_input_that_git_ignores_stays_in_step(sides: Directories) -> None:
+    ignore_in_git(sides, "data")
+    write(sides.here, {"data/a": "1", "data/b": "1"})
+    sides.send(inputs=("data",))
+    write(sides.here, {"data/a": "2"})
+    (sides.here / "data/b").unlink()
+    sides.send()
+    assert (read(sides.there), read_backups(sides.there)) == ({"data/a": "2"}, {"data/b~": "1"})
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        ("!data/a.csv", ["data/a.csv", "notes/c.csv"]),
+        ("!data/\n*.tmp", ["data/a.csv", "notes/c.csv"]),
+        ("notes\n!*.csv", ["data/a.csv", "notes/c.csv"]),
+        ("!*.csv\nc.csv", ["data/a.csv"]),
+        ("!*", ["data/a.csv", "data/b.tmp", "notes/c.csv"]),
+    ],
+)
+def test_exclamation_mark_sends_a_file(sides: Directories, rules: str, expected: list[str]) -> None:
+    ignore_in_git(sides, "data")
+    write(sides.here, dict.fromkeys(["data/a.csv", "data/b.tmp", "notes/c.csv", "warrener.toml"], ""))
+    write(sides.here, {".warrenerignore": rules})
+    sides.send()
+    assert sorted(read(sides.there)) == expected
+
+
+@pytest.mark.parametrize(("rules", "inputs"), [("!data/.env", ()), ("", ("data",))])
+def test_credentials_that_git_ignores_still_stop_the_transfer(sides: Directories, rules, inputs) -> None:
+    ignore_in_git(sides, "data")
+    write(sides.here, {"data/.env": "KEY=1", ".warrenerignore": rules})
+    with pytest.raises(InvalidRequestError, match=r"data/\.env may hold credentials"):
+        sides.send(inputs=inputs)
+
+
+def test_vanished_result_needs_no_backup_if_the_local_store_has_it(sides: Directories) -> None:
+    digest = hashlib.sha256(b"2").hexdigest()
+    write(sides.here, {".warrener/server.lock": "", f".warrener/site/store/default/{digest[:2]}/{digest}": "2"})
+    (sides.here / ".warrener").chmod(0o700)
+    write(sides.there, {"out/a": "1", "out/b": "2", "out/c": "3"})
+    sides.receive("out")
+    (sides.there / "out/b").unlink()
+    (sides.there / "out/c").unlink()
+    sides.receive("out")
+    assert (read(sides.here), read_backups(sides.here)) == ({"out/a": "1"}, {"out/c~": "3"})

@@ -30,6 +30,7 @@ def test_every_imported_package_is_declared() -> None:
     for name in ("warrener_notebook", "warrener_parameters", "warrener_kernel"):
         graph.remove_module(f"warrener_services.job_submission.kinds.script_support.{name}")
     graph.remove_module("typing_extensions")  # Only type checkers import it, and they bring it along.
+    graph.remove_module("warrener.sdk.snakefile.adaptation")  # Only Snakemake itself imports it.
     imported = {module.partition(".")[0] for module in graph.modules if graph.find_modules_that_directly_import(module)}
     third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - {"annotationlib"}  # From Python 3.14.
     providers = packages_distributions()

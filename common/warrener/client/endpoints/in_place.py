@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -40,7 +39,7 @@ class InPlaceApi(ClientApiBase):
         """Send what has changed in a workflow's project, and return the definition for its directory on the host."""
         from warrener.client.in_place.definitions import locate_on_host, move_to_host
         from warrener.client.in_place.synchronization import open_remote_tree
-        from warrener.packaging.uploads import list_declared_files
+        from warrener.client.in_place_inputs import WorkflowInputs
 
         remote = self._connection.remote
         assert remote is not None
@@ -48,12 +47,9 @@ class InPlaceApi(ClientApiBase):
         project = (workflow.project or workflow.directory).resolve()
         directory = locate_on_host(definition, project, await self._connection.run_blocking(remote.get_directory))
 
-        def list_declared() -> list[str]:
-            declared = list_declared_files(definition, param_sets, workflow.package.modules if workflow.package else {})
-            return [posixpath.relpath(Path(str(definition.directory), path), project) for path in declared]
-
         def plan(synchronization: Synchronization) -> None:
-            synchronization.plan_sending(list_declared)
+            inputs = WorkflowInputs(workflow, param_sets, project)
+            synchronization.plan_sending(inputs.list_declared, inputs.list_all)
 
         def examine() -> dict[str, Json]:
             with open_remote_tree(remote) as tree:

@@ -13,5 +13,5 @@ it receives the requested results. Both go over one channel of the agent's SSH s
     synchronization.py  plans and makes the transfers
 
 A file is replaced only if it still has the recorded version, which is checked again just before the rename. Any other
-file that has to go is moved to the backups of its side.
+file that has to go is moved to the backups of its side, unless it is a result of which the local store has a copy.
 """

@@ -13,7 +13,7 @@ import hashlib
 import json
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -120,7 +120,10 @@ class RemoteTree:
     def list_files(self, names: Iterable[str]) -> list[str]:
         return [*map(str, self._call("list_files", [*names]))]
 
-    def remove(self, files: Iterable[Sequence[str]]) -> None:
+    def match(self, patterns: Collection[str]) -> list[str]:
+        return [*map(str, self._call("match", [*patterns]))] if patterns else []
+
+    def remove(self, files: Iterable[tuple[str, str, bool]]) -> None:
         self._call("remove", [*files])
 
     def find_source_paths(self, definition: Mapping[str, Json], directory: str) -> list[str]:
@@ -163,6 +166,7 @@ def serve_files(connection: socket.socket, project: Path) -> None:
         "inspect": tree.inspect,
         "list_absent": tree.list_absent,
         "list_files": tree.list_files,
+        "match": tree.match,
         "remove": tree.remove,
         "find_source_paths": lambda definition, directory: find_source_paths(definition, Path(directory)),
         "find_missing_inputs": _find_missing_inputs,

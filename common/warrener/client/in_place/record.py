@@ -22,6 +22,7 @@ class TransferRecord:
         versions: The version of each path at its last transfer.
         pending: For each path whose transfer has begun, the receiving side and the version that it is to get. After an
             interruption, that side shows whether the transfer has happened.
+        inputs: The files that Git ignores, and that have been sent as inputs. They stay in step like any other file.
     """
 
     def __init__(self, path: Path) -> None:
@@ -29,9 +30,12 @@ class TransferRecord:
         stored = read_private_json(path)
         self.versions: dict[str, str] = stored.get("versions", {})
         self.pending: dict[str, list[str]] = stored.get("pending", {})
+        self.inputs: set[str] = {*stored.get("inputs", ())}
 
     def save(self) -> None:
-        write_private_json(self._path, {"versions": self.versions, "pending": self.pending})
+        write_private_json(
+            self._path, {"versions": self.versions, "pending": self.pending, "inputs": sorted(self.inputs)}
+        )
 
 
 def _locate(project: Path, directory: str, identity: str) -> Path:

@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.in_place.channel import PeerError, RemoteTree, describe_os_error
-from warrener.client.in_place.comparison import ABSENT, Change, Plan, Side, choose_times, compare
+from warrener.client.in_place.comparison import ABSENT, NOT_A_FILE, Change, Plan, Side, choose_times, compare
 from warrener.client.in_place.record import TransferRecord, has_record, open_record
-from warrener.client.in_place.sources import find_credentials, list_deleted, list_project_files, reject_credentials
+from warrener.client.in_place.sources import (
+    describe_left_out,
+    find_credentials,
+    format_paths,
+    list_deleted,
+    list_project_files,
+    reject_credentials,
+)
 from warrener.client.in_place.tree import FileState, ProjectTree, WriteRequest
 from warrener.client.remote.protocol import FILES_SERVICE
+from warrener.client.stored_copies import StoredCopies
 from warrener.client.transfer_progress import ProgressMessages, TransferProgress
 from warrener.core.errors import Choice, ChoiceRequiredError, ConflictError
+from warrener.files.delivery import read_record
+from warrener.files.manifest import Entry
 from warrener.files.patterns import iter_parents
 from warrener.files.workspace import format_names
 from warrener.formats.control_characters import strip_control_characters
@@ -27,7 +39,6 @@ if TYPE_CHECKING:
 _WINNERS: Mapping[str, Side] = {RerunChoice.LOCAL_FILES: Side.LOCAL, RerunChoice.REMOTE_FILES: Side.REMOTE}
 _MAX_BATCH_FILES = 1_000
 _MAX_BATCH_BYTES = 64 * 1024 * 1024
-_MAX_NAMED_CONFLICTS = 20
 
 
 class Synchronization:
@@ -69,8 +80,14 @@ class Synchronization:
         """Return the paths that `apply` would change on the host."""
         return [change.path for change in self._plan.changes if change.side is Side.REMOTE]
 
-    def plan_sending(self, list_declared: Callable[[], Collection[str]]) -> None:
-        """Plan to send what has changed here. `list_declared` returns the paths that the workflow's `inputs` name.
+    def plan_sending(
+        self, list_declared: Callable[[], Collection[str]], list_inputs: Callable[[], Iterable[str]] = tuple
+    ) -> None:
+        """Plan to send what has changed here.
+
+        Args:
+            list_declared: Returns the paths that the workflow's `inputs` name themselves, which may hold credentials.
+            list_inputs: Returns all files and directories that the workflow is known to read, and does not produce.
 
         Raises:
             ChoiceRequiredError: If a file has changed on both sides.
@@ -79,8 +96,10 @@ class Synchronization:
         self._settle_pending()
         project = self._local.root
         recorded = self._record.versions
-        names = list_project_files(project)
-        deleted = list_deleted(project, [name for name in recorded if recorded[name] != ABSENT and name not in names])
+        names, inputs, left_out = list_project_files(project, lambda: {*list_inputs(), *self._record.inputs})
+        others = [name for name in recorded if recorded[name] != ABSENT and name not in names]
+        deleted = list_deleted(project, others, self._record.inputs)
+        self._record.inputs = inputs | self._record.inputs.intersection(deleted)
         here = self._local.inspect(names)
         # Whatever the host has made of the unchanged files stays, so it need not read them.
         unchanged = {name for name, state in here.items() if state.version == recorded.get(name)}
@@ -91,18 +110,23 @@ class Synchronization:
         if credentials := find_credentials(project, sent):
             declared = {*list_declared()}
             reject_credentials(project, {name: found for name, found in credentials.items() if name not in declared})
+        for notice in describe_left_out(left_out):
+            self._notify(notice)
         if self._plan.kept:
             self._notify(
                 f"Not sent again, because it was deleted on {self._host}: {format_names(self._plan.kept)}. To send "
                 f"it, add --choose {RerunChoice.LOCAL_FILES}."
             )
 
-    def plan_receiving(self, requested: Collection[str], directories: Collection[str] = ()) -> None:
+    def plan_receiving(
+        self, requested: Collection[str], directories: Collection[str] = (), logs: Collection[str] = ()
+    ) -> None:
         """Plan to receive some results.
 
         Args:
             requested: The paths of files and directories. They have come from the host, and are not trusted.
             directories: Further directories from which the files go that have vanished on the host.
+            logs: Patterns of further files, which need not exist.
 
         Raises:
             ChoiceRequiredError: If a file has changed on both sides.
@@ -111,7 +135,7 @@ class Synchronization:
         for name in requested:
             self._local.check_path(name)
         self.absent = self._remote.list_absent(requested)
-        self.received = self._remote.list_files(requested)
+        self.received = self._remote.list_files([*requested, *self._remote.match(logs)])
         # If results are missing, the host has lost files, and the ones here may be the last copies.
         replaced = set() if self.absent else {*requested, *directories}
         recorded = [name for name, version in self._record.versions.items() if version != ABSENT]
@@ -155,8 +179,6 @@ class Synchronization:
         versions = {side: {path: one.version for path, one in states.items()} for side, states in self._states.items()}
         self._plan = compare(paths, self._record.versions, versions, to=to, winner=self._winner)
         if conflicts := self._plan.conflicts:
-            named = ", ".join(map(strip_control_characters, conflicts[:_MAX_NAMED_CONFLICTS]))
-            named += f" and {len(others):,} more" if (others := conflicts[_MAX_NAMED_CONFLICTS:]) else ""
             labels = {
                 RerunChoice.LOCAL_FILES: f"Keep this machine's, and move those on {self._host} to its backups",
                 RerunChoice.REMOTE_FILES: f"Keep those on {self._host}, and move this machine's to the backups",
@@ -164,20 +186,39 @@ class Synchronization:
             choices = [Choice.build(label, [], [*self._choose, name.value], []) for name, label in labels.items()]
             raise ChoiceRequiredError(
                 f"{outcome}, because these files have changed both here and on {self._host}, or differ and have never "
-                f"been transferred: {named}",
+                f"been transferred: {format_paths(conflicts)}",
                 choices,
             )
 
     def _change(self, side: Side, changes: Sequence[Change]) -> None:
         tree = self._get_tree(side)
+        if side is Side.LOCAL and any(change.needs_backup for change in changes):
+            changes = self._skip_needless_backups(changes)
         if removed := [change for change in changes if change.new == ABSENT]:
-            tree.remove([(change.path, change.old) for change in removed])
+            tree.remove([(change.path, change.old, change.needs_backup) for change in removed])
             self._finish({change.path: ABSENT for change in removed})
         if copied := [change for change in changes if change.new != ABSENT]:
             self._copy(side, copied)
         if saved := [change.path for change in changes if change.needs_backup and change.old != ABSENT]:
             place = f" on {self._host}" if side is Side.REMOTE else ""
             self._notify(f"Moved {format_names(saved)} to {tree.get_backup_directory()}{place}")
+
+    def _skip_needless_backups(self, changes: Sequence[Change]) -> list[Change]:
+        """Let the results go that Warrener has put here, and of which a run on this machine has left a stored copy."""
+        project = self._local.root
+        copies = StoredCopies(project)
+        get_deliveries = cache(lambda directory: read_record(project / directory, project))
+
+        def is_spare(change: Change) -> bool:
+            digest = change.old.removesuffix("+x")
+            if change.old in (ABSENT, NOT_A_FILE) or not copies.has(digest):
+                return False
+            return change.old == self._record.versions.get(change.path) or any(
+                get_deliveries(parent).has_written(Entry(posixpath.relpath(change.path, parent), "file", digest=digest))
+                for parent in (*iter_parents(change.path), ".")
+            )
+
+        return [change._replace(needs_backup=False) if is_spare(change) else change for change in changes]
 
     def _copy(self, side: Side, changes: Sequence[Change]) -> None:
         sources = {change.path: self._states[side.other][change.path] for change in changes}

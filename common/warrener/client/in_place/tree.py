@@ -9,7 +9,7 @@ import secrets
 import shutil
 import stat
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -19,7 +19,7 @@ from warrener.config.state_directory import STATE_DIR_NAME
 from warrener.files.delivery import add_backup_suffix, create_private_subdirectory, new_backup_name
 from warrener.files.digests import get_stamp, read_chunks
 from warrener.files.manifest import is_inner_path
-from warrener.files.patterns import iter_parents
+from warrener.files.patterns import iter_parents, match_source_paths
 from warrener.fs.locks import lock_if_supported, try_lock
 from warrener.fs.permissions import restrict_mode
 from warrener.fs.safe_io import open_directory, open_regular_fd, write_atomically
@@ -138,6 +138,12 @@ class ProjectTree:
                 pending += ((f"{name}/{child.name}", ancestors | {real}) for child in path.iterdir())
         return sorted(found)
 
+    def match(self, patterns: Iterable[str]) -> list[str]:
+        """Return the paths that match some patterns."""
+        return [
+            name for pattern in filter(is_transferable, patterns) for name in match_source_paths(self.root, pattern)
+        ]
+
     def read(self, name: str) -> Iterator[bytes]:
         """Yield the content of a file, and raise an error at its end if it has changed meanwhile."""
         with open_regular_fd(os.path.realpath(self.root / name)) as descriptor:
@@ -173,12 +179,15 @@ class ProjectTree:
             new.unlink(missing_ok=True)
         return _format_version(digest.hexdigest(), request.mode)
 
-    def remove(self, files: Iterable[Sequence[str]]) -> None:
-        """Move files to the backups, given the path and the expected version of each. Emptied directories go too."""
-        for name, version in files:
-            self.check_path(name)
+    def remove(self, files: Iterable[tuple[str, str, bool]]) -> None:
+        """Remove files, given each one's path, its version, and whether it needs a backup. Empty directories go too."""
+        for name, version, needs_backup in files:
+            path = self.check_path(name)
             if self._check_version(name, version):
-                self._back_up(name)
+                if needs_backup:
+                    self._back_up(name)
+                else:
+                    path.unlink()
                 with suppress(OSError):
                     for parent in iter_parents(name):
                         (self.root / parent).rmdir()

@@ -57,7 +57,8 @@ def run_snakefile(
         The files that were asked for, and then the report, relative to the workflow's directory.
 
     Raises:
-        subprocess.CalledProcessError: If a job fails.
+        subprocess.CalledProcessError: If a job fails. Its `finished_results` has the paths of the requested files that
+            are complete, and of the jobs' logs.
         InvalidWorkflowError: If Snakemake rejects the Snakefile, the options or the targets before it starts any job.
         RuntimeError: If Snakemake is missing or fails for another reason, or if this is not a workflow function.
     """
@@ -74,7 +75,9 @@ def run_snakefile(
         raise InvalidWorkflowError([conversation.end["problem"]])
     if "error" in conversation.end:
         failures = [conversation.failures.get(fingerprint) for fingerprint in conversation.end["jobs"]]
-        raise next(filter(None, failures), RuntimeError(conversation.end["error"]))
+        error = next(filter(None, failures), RuntimeError(conversation.end["error"]))
+        vars(error)["finished_results"] = [*filter(_is_in_project, conversation.end.get("finished", ()))]
+        raise error
     results = [*map(Path, conversation.end["results"])]
     if report:
         program, args = conversation.end["command"]
@@ -99,17 +102,22 @@ def snakemake(
     """Runs a Snakefile."""
     results = run_snakefile(snakefile, targets, config=config, options=options, report=report, on_cluster=on_cluster)
     paths: dict[str, Any] = {"report": keep_report(os.path.abspath(report))} if report else {}
-    for path in results:  # Only what lies in the project can come back from another host.
-        is_outside = str(path).startswith(("../", ".snakemake/"))
-        paths.setdefault("elsewhere" if is_outside else "results", []).append(str(path))
+    for path in map(str, results):
+        paths.setdefault("results" if _is_in_project(path) else "elsewhere", []).append(path)
     return paths
+
+
+def _is_in_project(path: str) -> bool:
+    """Return whether a result can come back from another host."""
+    return not path.startswith(("../", ".snakemake/"))
 
 
 def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[str, Any]:
     """Start Snakemake until it ends by itself.
 
     Returns:
-        Its `results` and `command`, an `error` and the `jobs` that have failed, or the `problem` of the workflow.
+        Its `results` and `command`, the `problem` of the workflow, or an `error` with the `jobs` that have failed
+        and the files that are `finished`.
     """
     program = find_snakemake()
     forced_jobs = ForcedJobs(conversation.chain_name)
@@ -127,7 +135,7 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
             process = SnakemakeProcess(program, args, command.host_cores, session.directory, session.lock)
             try:
                 with _clean_up_on_sigterm(process, session, conversation):
-                    results = _serve(process, session, conversation, command)
+                    results, finished = _serve(process, session, conversation, command)
             finally:
                 code = process.stop()
             conversation.wait_for_all()
@@ -143,7 +151,8 @@ def _run_to_end(command: SnakemakeCommand, conversation: Conversation) -> dict[s
                 session.forget_finished_jobs()
                 forced_jobs.forget()
             elif code > 0:
-                return {"error": error, "jobs": [*conversation.failures]} if process.has_started else {"problem": error}
+                failure = {"error": error, "jobs": [*conversation.failures], "finished": finished}
+                return failure if process.has_started else {"problem": error}
         finally:
             session.close(is_interrupted=code < 0)
     return {"error": f"Snakemake was killed {_MAX_STARTS} times; its host may be short of memory", "jobs": []}
@@ -172,15 +181,17 @@ def _clean_up_on_sigterm(process: SnakemakeProcess, session: Session, conversati
 
 def _serve(
     process: SnakemakeProcess, session: Session, conversation: Conversation, command: SnakemakeCommand
-) -> list[str]:
-    """Run the jobs of a Snakemake until it ends, and return the files that it was asked for."""
+) -> tuple[list[str], list[str]]:
+    """Run the jobs of a Snakemake until it ends, and return its last `results` and `finished`."""
     results: list[str] = []
+    finished: list[str] = []
     wait_s = _MIN_WAIT_S
     while not process.has_ended:
         jobs: list[JobRequest] = []
         for message in process.receive(_LISTEN_S):
             jobs += message.get("jobs", ())
             results = message.get("results", results)
+            finished = message.get("finished", finished)
             if "started" in message:
                 session.note_snakemake_locks(message["started"])
                 process.note_start(message["envvars"])
@@ -197,7 +208,7 @@ def _serve(
             wait_s = _MIN_WAIT_S if ended else min(2 * wait_s, _MAX_WAIT_S)
             for fingerprint, error in ended.items():
                 process.report(fingerprint, None if error is None else _describe_error(error))
-    return [os.path.relpath(path) for path in results]
+    return [*map(os.path.relpath, results)], [*map(os.path.relpath, finished)]
 
 
 def _describe_error(error: BaseException) -> str:

@@ -6,6 +6,7 @@ The two exchange lines of JSON over an inherited socket:
                        "planned": […]}                         a `PlannedOutput` for each job that will replace files
                       {"jobs": […]}                            with the `JobRequest` of each new job
                       {"results": […]}                         the files that were asked for
+                      {"finished": […]}                        at its end, those that are complete, and the jobs' logs
     it receives       [FINGERPRINT, ERROR]                     for each job that has ended; the error may be null
 
 When the socket closes, Snakemake kills itself and its local rules.
@@ -82,7 +83,7 @@ def connect() -> None:
         settings = json.loads(os.environ.pop(LINK_VARIABLE))
         del os.environ["PYTHONPATH"]
         os.environ.update({"PYTHONPATH": settings["python_path"]} if settings["python_path"] else {})
-        adapt_snakemake(settings["host_cores"])
+        adapt_snakemake(settings["host_cores"], settings.get("sources_file", ""))
         if "link" in settings:  # A dry run needs none.
             _links.append(_Link(*settings["link"]))
 
@@ -104,7 +105,7 @@ class Executor(RemoteExecutor):
         if envvars := self.envvars():
             (self._link.session / ENVVARS_FILE).write_text(json.dumps(envvars))
         self._link.send(started=os.getcwd(), envvars=[*envvars], planned=[*self._iter_planned_outputs()])
-        self._send_results()  # Snakemake does not call `shutdown` if there is nothing to do.
+        self._link.send(results=self._list_results())  # Snakemake does not call `shutdown` if there is nothing to do.
 
     @property
     def tmpdir(self) -> str:
@@ -186,7 +187,10 @@ class Executor(RemoteExecutor):
             self.wait = False
         self._link.has_update.set()
         self.wait_thread.join()
-        self._send_results()
+        results = self._list_results()
+        unfinished = {os.path.abspath(file) for job in self.dag.needrun_jobs() for file in job.output}
+        logs = {os.path.abspath(file) for job in self.dag.jobs for file in job.log}
+        self._link.send(results=results, finished=sorted(filter(os.path.exists, {*results} - unfinished | logs)))
 
     def _iter_planned_outputs(self) -> Iterator[PlannedOutput]:
         for job in self.dag.needrun_jobs():
@@ -195,8 +199,8 @@ class Executor(RemoteExecutor):
                     yield PlannedOutput(str(name), os.path.abspath(name), stamp)
                     break
 
-    def _send_results(self) -> None:
-        """Send the outputs of the jobs that were asked for. A rule such as `all` stands for its inputs."""
+    def _list_results(self) -> list[str]:
+        """Return the outputs of the jobs that were asked for. A rule such as `all` stands for its inputs."""
         named = {*map(os.path.abspath, self.workflow.dag_settings.targets)}
         jobs = (  # Snakemake also counts a job that is merely forced.
             job
@@ -204,4 +208,4 @@ class Executor(RemoteExecutor):
             if job.rule in self.dag.targetrules or not named.isdisjoint(map(os.path.abspath, job.products()))
         )
         files = (file for job in jobs for file in job.output or job.input if not file.is_storage)
-        self._link.send(results=sorted({*map(os.path.abspath, files)}))
+        return sorted({*map(os.path.abspath, files)})

@@ -84,7 +84,7 @@ def _validate_module(value: str, info: ValidationInfo) -> str:
 
 
 def _validate_python_version(value: str, info: ValidationInfo) -> str:
-    found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
+    found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?t?)?", value)
     if not is_unrendered(info, value) and (not found or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS)):
         raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
     return value
