@@ -81,7 +81,8 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         assert load_external_executors(ExternalJobSettings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
-    if not re.search(r"(?m)^(?:include|config| +templates):", text):  # `test_doc_examples.py` runs those with their files.
+    # `test_doc_examples.py` runs those that need other files.
+    if not re.search(r"(?m)^(?:include|config| +templates):", text):
         assert load_workflow(text).task_names
 
 
