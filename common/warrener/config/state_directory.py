@@ -43,15 +43,23 @@ STATE_DIR_NAME = ".warrener"
 SERVER_LOCK = "server.lock"
 SERVER_LOG = "server.log"
 START_LOCK = "start.lock"
-_SOCKET_DIR_PREFIX = "warrener-server-"
+RESERVE_FILE = "reserve"
+SOCKET_DIR_PREFIX = "warrener-server-"
 COMMAND_SOCKET = "command.sock"
 CONTROL_SOCKET = "control.sock"
 GATEWAY_SOCKET = "gateway.sock"
 HEALTH_SOCKET = "health.sock"
 UI_SOCKET = "ui.sock"
+OWNER_FILE = "owner.json"
+"""Has the home directory and the state directory of the server, beside its sockets."""
+IDLE_FILE = "idle"
+"""Exists beside the sockets while the server would give way to newer ones."""
+SOCKET_PARENTS = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - `mkdtemp` is safe in shared directories
+"""TMPDIR is the last choice: it may be long or on NFS. XDG_RUNTIME_DIR is deleted at logout, under a detached run."""
 
 MIN_FREE_BYTES = 256 * 1024
 """With less free space than this, the disk of a state directory counts as full."""
+_MIN_START_BYTES = 8 * 1024 * 1024
 TOUCH_INTERVAL_S = 5.0
 """How often a server updates the modification time of its lock file."""
 _STALE_AFTER_S = 30.0
@@ -423,6 +431,8 @@ def claim_server(state: Path, mode: ServerMode, fingerprint: str = "") -> Server
         lock_fd = _open_lock(state / SERVER_LOCK)
         undo.callback(os.close, lock_fd)
         fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if _is_disk_full(state):  # The record needs space, and so does opening the database.
+            (state / RESERVE_FILE).unlink(missing_ok=True)
         if previous := _read_record(lock_fd):
             _remove_socket_dir(previous)
         record = ServerRecord(
@@ -433,23 +443,37 @@ def claim_server(state: Path, mode: ServerMode, fingerprint: str = "") -> Server
         listener.bind(str(Path(record.socket_dir, CONTROL_SOCKET)))
         listener.listen(socket.SOMAXCONN)
         _write_record(lock_fd, record)
+        with suppress(OSError):
+            Path(record.socket_dir, OWNER_FILE).write_text(json.dumps([os.environ.get("HOME"), str(state.absolute())]))
         undo.pop_all()
     return ServerClaim(lock_fd, listener, record, follows_crash=previous is not None and previous.mode == "up")
 
 
+def _is_disk_full(state: Path) -> bool:
+    disk = os.statvfs(state)
+    return disk.f_bavail * disk.f_frsize < _MIN_START_BYTES
+
+
 def create_socket_dir() -> str:
     """Create a private directory whose path is short enough for Unix sockets."""
-    # TMPDIR is the last choice: it may be long or on NFS. XDG_RUNTIME_DIR is deleted at logout, under a detached run.
-    for parent in ("/tmp", "/var/tmp", "/dev/shm", None):  # noqa: S108 - `mkdtemp` is safe in shared directories
+    for parent in (*SOCKET_PARENTS, None):
         with suppress(OSError):
-            return tempfile.mkdtemp(prefix=_SOCKET_DIR_PREFIX, dir=parent)
+            return tempfile.mkdtemp(prefix=SOCKET_DIR_PREFIX, dir=parent)
     raise InvalidSettingsError("cannot create a directory for the server's sockets; set TMPDIR to a writable directory")
 
 
 def _remove_socket_dir(record: ServerRecord) -> None:
     directory = Path(record.socket_dir)
-    if directory.name.startswith(_SOCKET_DIR_PREFIX) and _is_owned(directory):
+    if directory.name.startswith(SOCKET_DIR_PREFIX) and _is_owned(directory):
         with suppress(OSError):
-            for name in (COMMAND_SOCKET, CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET, UI_SOCKET):
+            for name in (
+                COMMAND_SOCKET,
+                CONTROL_SOCKET,
+                GATEWAY_SOCKET,
+                HEALTH_SOCKET,
+                UI_SOCKET,
+                OWNER_FILE,
+                IDLE_FILE,
+            ):
                 (directory / name).unlink(missing_ok=True)
             directory.rmdir()

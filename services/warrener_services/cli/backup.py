@@ -10,7 +10,7 @@ A backup is a directory with these contents:
     server/                   what rebuilds the host of an installation file; see `installation.recovery`
 
 A backup is written to a temporary directory, which is renamed when it is complete. All files are verified after they
-are written, and again before they are restored.
+are written, and again before they are restored. So is that the gateway's store has the files that the database names.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from warrener.core.errors import InvalidRequestError
 from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 from warrener_services.cli.backup_archives import CONTENTS_DIR, BackupArchives, find_previous_backup
+from warrener_services.cli.backup_completeness import iter_missing_files
 from warrener_services.control_plane.db.backup import (
     back_up_store,
-    has_stored_uploads,
     require_store_unused,
     restore_store,
     verify_store_backup,
@@ -50,10 +50,17 @@ _KEY_PATTERNS = ("*.key", "*.pub")
 
 @dataclass(frozen=True, slots=True)
 class VerifiedBackup:
-    """A backup that has been verified."""
+    """A backup whose files are intact.
+
+    Attributes:
+        directory: Its directory.
+        manifest: The content of its manifest.
+        missing: Names the files that its database refers to and that it lacks, unless it is complete.
+    """
 
     directory: Path
     manifest: dict[str, Any]
+    missing: str = ""
 
     @property
     def size_bytes(self) -> int:
@@ -69,7 +76,11 @@ class VerifiedBackup:
 
 
 async def create_backup(
-    settings: Settings, directory: Path, copy_server: Callable[[BackupArchives], list[str]] | None = None
+    settings: Settings,
+    directory: Path,
+    copy_server: Callable[[BackupArchives], list[str]] | None = None,
+    *,
+    allows_missing: bool = False,
 ) -> VerifiedBackup:
     """Back up an installation, which may be running. A failed backup leaves no files behind.
 
@@ -77,8 +88,8 @@ async def create_backup(
     locations of the data that it has left out.
 
     Raises:
-        InvalidRequestError: If the directory already exists, this host lacks the gateway's store, or the backup
-            cannot be written.
+        InvalidRequestError: If the directory already exists, the backup cannot be written, or the gateway's store
+            lacks files and `allows_missing` is false.
         StoreUnavailableError: If the database is unavailable.
     """
     if directory.exists():  # noqa: ASYNC240 - a single stat call
@@ -87,7 +98,6 @@ async def create_backup(
     try:
         temp_dir.mkdir(parents=True, mode=0o700)
         copied = await back_up_store(settings.store_url, temp_dir)
-        await _require_gateway_store(settings)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
         archives = BackupArchives(temp_dir, find_previous_backup(directory.parent))
         archives.create(temp_dir / _GATEWAY_ARCHIVE, settings.gateway_store_dir, ["store"])
@@ -95,6 +105,7 @@ async def create_backup(
         listed = [path for path in _list_files(temp_dir) if not path.is_relative_to(temp_dir / CONTENTS_DIR)]
         manifest = {
             "not_included": excluded,
+            "gateway_store": "bucket" if settings.run_storage else "site" if settings.has_memory_broker else "own",
             "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
@@ -104,24 +115,19 @@ async def create_backup(
         (temp_dir / _MANIFEST_FILE).write_text(json.dumps(manifest, indent=1) + "\n")
         for path in (*_list_files(temp_dir), *(path for path in temp_dir.rglob("*") if path.is_dir()), temp_dir):
             fsync_path(path)
-        verify_backup(temp_dir)
+        if (missing := verify_backup(temp_dir).missing) and not allows_missing:
+            raise InvalidRequestError(
+                f"no backup was written, because the gateway's store {settings.gateway_store_dir} lacks {missing}. "
+                "Run the backup on a gateway's host, with the gateway's settings and its disks mounted, while no "
+                "cleanup runs. If the files are lost for good, add --allow-missing"
+            )
         temp_dir.rename(directory)
         fsync_path(directory.parent)
     except OSError as error:
         raise InvalidRequestError(f"the backup cannot be written to {directory}: {error.strerror or error}") from error
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
-    return VerifiedBackup(directory, manifest)
-
-
-async def _require_gateway_store(settings: Settings) -> None:
-    directory = settings.gateway_store_dir
-    if not settings.run_storage and not directory.exists() and await has_stored_uploads(settings.store_url):
-        raise InvalidRequestError(
-            f"no backup was written, because it would lack the uploads and published results: the gateway's store "
-            f"{directory} does not exist. Run the backup on a gateway's host, with the gateway's settings. "
-            "If the store is lost for good, create that directory"
-        )
+    return VerifiedBackup(directory, manifest, missing)
 
 
 def _list_excluded(settings: Settings) -> list[str]:
@@ -162,7 +168,18 @@ def verify_backup(directory: Path) -> VerifiedBackup:
             f"{directory} is not a Warrener backup: {_MANIFEST_FILE} is missing or damaged"
         ) from error
     verify_store_backup(directory, manifest["store"]["revision"])
-    return VerifiedBackup(directory, manifest)
+    return VerifiedBackup(directory, manifest, _describe_missing(directory, manifest))
+
+
+def _describe_missing(directory: Path, manifest: dict[str, Any]) -> str:
+    has_bucket = any("://" in location for location in manifest.get("not_included", ()))
+    kind = manifest.get("gateway_store", "bucket" if has_bucket else "site")  # Version 0.4 has not recorded it.
+    if kind == "bucket" or _GATEWAY_ARCHIVE not in manifest["files"]:
+        return ""
+    archive = directory / _GATEWAY_ARCHIVE
+    revision = manifest["store"]["revision"]
+    missing = [*iter_missing_files(BackupArchives(directory), archive, revision, has_results=kind == "own")]
+    return f"{missing[0]}, and {len(missing) - 1:,} more" if len(missing) > 1 else "".join(missing)
 
 
 async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:

@@ -104,6 +104,15 @@ class BackupArchives:
                 return _locate(self.directory, digest)
         return None
 
+    def list_stored(self, archive: Path) -> set[tuple[str, str]]:
+        """Return the project and the digest of each content in an archive."""
+        with tarfile.open(archive) as source:
+            members = (member for member in source if _DIGEST_HEADER in member.pax_headers)
+            return {(member.name.split("/")[-3], member.pax_headers[_DIGEST_HEADER]) for member in members}
+
+    def read(self, digest: str) -> bytes:
+        return _locate(self.directory, digest).read_bytes()
+
     def extract(self, archive: Path, directory: Path) -> None:
         """Add the files of an archive to a directory. A new directory gets the owner of its parent."""
         if not directory.exists():

@@ -22,10 +22,9 @@ import pytest
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.config.state_directory import connect_to_server, hold_start_lock, read_record
+from warrener.config.state_directory import IDLE_FILE, connect_to_server, hold_start_lock, read_record
 from warrener.core.errors import InvalidSettingsError
 from warrener.local.embedded import connect, start_early
-from warrener_services.cli.launch.disk_reserve import RESERVE_FILE
 
 IDLE = "WARRENER_IDLE_TIMEOUT"
 BLOCKING = """\
@@ -301,7 +300,7 @@ def test_server_stays_for_later_commands_until_one_differs(project: Path, monkey
     assert fewer_workers != workers
     with Client() as client:  # The idle scheduler must not start the runs of a schedule.
         client.deploy(workflow | {"schedule": {"cron": "* * * * *"}})
-        assert not (project / ".warrener" / RESERVE_FILE).exists()  # It exists while the services run.
+        wait_until_sync(lambda: not any(worker.state == "up" for worker in client.list_workers()))
     monkeypatch.setenv("SSH_AUTH_SOCK", "/another/agent")
     with connect(project, read_only=True):
         second = get_server_pid(project)
@@ -402,3 +401,36 @@ def test_server_stays_for_the_linked_run_that_a_rerun_starts(project: Path) -> N
     terminal.check_output("rerun", (run.stdout + run.stderr).partition("Started run ")[2][:16])
     wait_until_sync(lambda: read_record(project / ".warrener") is None, timeout_s=100)
     assert json.loads(terminal.check_output("status", "last", "--json"))["state"] == "succeeded"
+
+
+def test_idle_servers_give_way_unless_they_have_deployments(project, tmp_path, monkeypatch):
+    monkeypatch.setenv(IDLE, "1h")
+    pids = []
+    try:
+        for name in ("deployed", "oldest", "newer", "newest"):
+            (tmp_path / name).mkdir()
+            with connect(tmp_path / name, read_only=True) as connection:
+                if name == "deployed":
+                    connection.client.deploy(
+                        {"workflow": "w", "schedule": "0 5 * * *", "tasks": {"a": {"shell": "true"}}}
+                    )
+            record = read_record(tmp_path / name / ".warrener")
+            pids.append(record.pid)
+            if name != "deployed":
+                wait_until_sync(Path(record.socket_dir, IDLE_FILE).exists)
+        wait_until_sync(lambda: not is_running(pids[1]))
+        assert [*map(is_running, pids)] == [True, False, True, True]
+    finally:
+        with connect(tmp_path / "newest", read_only=True):
+            argv = [sys.executable, "-m", "warrener_services.cli", "down", "--all"]
+            output = subprocess.run(argv, check=True, text=True, capture_output=True).stdout
+        os.kill(pids[-1], signal.SIGTERM)
+    assert (output.count("Stopped"), output.count("Kept")) == (2, 1)
+    wait_until_sync(lambda: not any(map(is_running, pids)))
+
+
+def test_run_works_with_lazy_imports(project, monkeypatch):
+    monkeypatch.setenv("PYTHON_LAZY_IMPORTS", "all")
+    (project / "w.yaml").write_text("{workflow: w, publish: a, tasks: {a: {outputs: a, shell: echo 1 > a}}}")
+    subprocess.run([sys.executable, "-P", "-m", "warrener_services.cli", "run", "w.yaml"], check=True)
+    assert (project / "results/a").read_text() == "1\n"

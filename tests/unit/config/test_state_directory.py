@@ -128,7 +128,7 @@ async def serve(claim: states.ServerClaim, state: Path, unfinished: set[str]) ->
         return not unfinished
 
     async def alternate() -> None:
-        while slots := await control.wait_for_work(math.inf, {"slots": 0}):
+        while slots := await control.wait_for_work(has_work_left, math.inf, {"slots": 0}):
             await control.wait_until_done(has_unfinished, has_only_calls, {"slots": slots})
             while await control.wait_with_idle_services(has_work_left, math.inf, {"slots": 0}) == slots:
                 await control.wait_until_done(has_unfinished, has_only_calls, {"slots": slots})

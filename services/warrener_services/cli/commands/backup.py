@@ -9,7 +9,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_result, print_stderr
 from warrener_services.cli.local_settings import is_server_selected, may_set_up_host, read_settings
 from warrener_services.cli.options import JsonOption
 
@@ -39,6 +39,9 @@ def backup(
         Path | None, typer.Argument(metavar="[DIR]", help="The directory to create. It must not exist.")
     ] = None,
     *,
+    allow_missing: Annotated[
+        bool, typer.Option("--allow-missing", help="Write it even if files that the database names are lost.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Back up the installation while it is running."""
@@ -50,15 +53,20 @@ def backup(
     if is_server_selected():
         from warrener_services.cli.installation.recovery import back_up_server
 
-        created = back_up_server(read_settings(Settings), directory and directory.absolute())
+        created = back_up_server(
+            read_settings(Settings), directory and directory.absolute(), allows_missing=allow_missing
+        )
     elif directory is None:
         raise InvalidRequestError("name the directory to create, as in: warrener admin backup /backups/monday")
     else:
-        created = asyncio.run(create_backup(read_settings(Settings), directory.absolute()))
+        created = asyncio.run(
+            create_backup(read_settings(Settings), directory.absolute(), allows_missing=allow_missing)
+        )
+    _warn_of_missing(created.missing)
     print_result(
         {"directory": str(created.directory), "size_bytes": created.size_bytes, **created.manifest},
         (
-            f"Wrote and verified {created.size_bytes / 2**20:.1f} MiB in "
+            f"{'Wrote' if created.missing else 'Wrote and verified'} {created.size_bytes / 2**20:.1f} MiB in "
             f"{created.directory}.{_describe_omissions(created.manifest['not_included'])}"
         ),
         as_json=as_json,
@@ -80,6 +88,11 @@ def restore(
 
     found = verify_backup(directory.absolute())
     summary = {"directory": str(found.directory), "size_bytes": found.size_bytes, "at": found.manifest["at"]}
+    if check and found.missing:
+        raise InvalidRequestError(
+            f"the backup {found.directory} is incomplete: it lacks {found.missing}. The rest can be restored"
+        )
+    _warn_of_missing(found.missing)
     if check:
         print_result(
             summary,
@@ -108,6 +121,11 @@ def restore(
         print_line(f"All API tokens are revoked. Run `warrener {remedy}`, and review users and members.")
     if omissions := _describe_omissions(found.manifest["not_included"]):
         print_line(omissions.strip())
+
+
+def _warn_of_missing(missing: str) -> None:
+    if missing:
+        print_stderr(f"warning: the backup lacks {missing}")
 
 
 def _describe_omissions(locations: list[str]) -> str:

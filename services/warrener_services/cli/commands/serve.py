@@ -34,6 +34,7 @@ A module for --app decorates its functions with @task(worker="images").
 _DOWN_EPILOG = """
 [bold]Examples[/bold]
   warrener down
+  warrener down --all    the idle servers of all your projects
 
 A server that a command has started also exits by itself when it is idle. See the setting idle_timeout.
 """
@@ -94,7 +95,12 @@ def up(
 
 
 @command(_DOWN_EPILOG)
-def down() -> None:
+def down(
+    *,
+    all_servers: Annotated[
+        bool, typer.Option("--all", help="Stop all your idle servers on this host instead.")
+    ] = False,
+) -> None:
     """Stop this project's server.
 
     Detached runs are interrupted. The next command that needs a server starts a new one.
@@ -104,6 +110,9 @@ def down() -> None:
     from warrener.config import state_directory as states
     from warrener.config.config_file import load_configuration
 
+    if all_servers:
+        _stop_idle_servers()
+        return
     configuration = load_configuration()
     own = find_state_dir(configuration)
     state = own or states.get_default_state_dir()
@@ -140,6 +149,22 @@ def down() -> None:
         print_line(
             f"The server on {remote.host} exits by itself after its last run. To stop a run: warrener cancel RUN"
         )
+
+
+def _stop_idle_servers() -> None:
+    from warrener.config import state_directory as states
+    from warrener_services.cli.launch.user_servers import list_servers
+
+    servers = list_servers()
+    for state, record in sorted(servers.items()):
+        with states.hold_start_lock(state):
+            server = states.connect_to_server(state)
+            if server is None or states.stop_server(*server, "unused"):
+                print_line(f"Stopped {record.description} in {state}.")
+            else:
+                print_line(f"Kept {record.description} in {state}, which is in use. `warrener down` there stops it.")
+    if not servers:
+        print_line("None of your servers is running on this host.")
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)

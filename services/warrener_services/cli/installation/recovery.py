@@ -40,12 +40,12 @@ from warrener_services.cli.installation.server import (
 from warrener_services.cli.installation.units import HostFile, Installation
 
 
-def back_up_server(settings: Settings, directory: Path | None) -> VerifiedBackup:
+def back_up_server(settings: Settings, directory: Path | None, *, allows_missing: bool = False) -> VerifiedBackup:
     """Back up the server. Without a directory, add to the daily backups, delete the oldest, and alert on failure."""
     if directory is not None:
-        return _write_backup(settings, directory)
+        return _write_backup(settings, directory, allows_missing=allows_missing)
     try:
-        created = _write_backup(settings, None)
+        created = _write_backup(settings, None, allows_missing=allows_missing)
     except Exception as error:
         asyncio.run(_report_backup(settings, str(error), resolved=False))
         raise
@@ -60,11 +60,12 @@ async def _report_backup(settings: Settings, text: str, *, resolved: bool) -> No
             await send_alert(broker, alert, datetime.now(UTC), SystemRandom())
 
 
-def _write_backup(settings: Settings, directory: Path | None) -> VerifiedBackup:
+def _write_backup(settings: Settings, directory: Path | None, *, allows_missing: bool) -> VerifiedBackup:
     installation = load_installation(read_applied_file())
     backups = installation.server.backups
     target = directory or Path(backups.directory, f"{datetime.now(UTC):%Y-%m-%dT%H%M%SZ}")
-    created = asyncio.run(create_backup(settings, target, partial(_copy_server_files, installation)))
+    copy_server = partial(_copy_server_files, installation)
+    created = asyncio.run(create_backup(settings, target, copy_server, allows_missing=allows_missing))
     if directory is None:
         earlier = sorted(set(target.parent.glob("????-??-??T??????Z")) - {target}, reverse=True)
         for old in earlier[backups.keep - 1 :]:

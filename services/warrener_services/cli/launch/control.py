@@ -41,6 +41,7 @@ from warrener.core.system.processes import list_descendants
 from warrener.fs.command_context import CommandContext
 from warrener.fs.permissions import FilePermissions
 from warrener_services.cli.launch.other_hosts import answer_calls
+from warrener_services.cli.launch.user_servers import mark_idle, unmark_idle
 
 if TYPE_CHECKING:
     from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
 
 _IDLE_POLL_S = 0.5
 """A command on another host can ask an idle server to exit only by writing to a file."""
+_REST_S = 2.0
+"""After this time without a client, a server counts among its user's idle ones."""
 _BUSY_POLL_S = 30.0
 """How often a server checks whether its detached runs have finished, in addition to when a run changes."""
 _LOCK_POLL_S = 0.5
@@ -61,6 +64,8 @@ _INTERRUPTED_RUNS = (
     "them again. If `warrener runs` then shows one as paused, use `warrener resume RUN`"
 )
 
+WorkCheck = Callable[[], Awaitable[bool]]
+"""Returns whether the database has unfinished runs, deployments, or anything else for the services."""
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
 """Returns whether any of the given runs is unfinished. With `None`, it considers all runs."""
 
@@ -86,6 +91,7 @@ class ControlServer:
         self.installation = list_installation_times()
         self._waits_for_all_runs = self._is_outdated = self._is_serving = self._is_stopping = self.has_scheduler = False
         self._may_keep_services = True
+        self._has_rested = False
         self._has_no_idle_services = asyncio.Event()
         self._has_no_idle_services.set()
         self._changed = asyncio.Event()
@@ -107,6 +113,9 @@ class ControlServer:
 
     def record_activity(self) -> None:
         self._last_used_s = time.monotonic()
+        if self._has_rested:
+            self._has_rested = False
+            unmark_idle(self._claim.record)
 
     @asynccontextmanager
     async def keep_running(self, runs: Sequence[str]) -> AsyncIterator[None]:
@@ -173,17 +182,17 @@ class ControlServer:
             for client in self._clients:
                 loop.remove_reader(client.socket.fileno())
 
-    async def wait_for_work(self, idle_timeout_s: float, greeting: Mapping[str, Any]) -> int:
+    async def wait_for_work(self, has_work_left: WorkCheck, idle_timeout_s: float, greeting: Mapping[str, Any]) -> int:
         """Admit the clients that only read. Return the slots for which to start workers, or 0 if it is time to exit."""
         self._has_no_idle_services.set()
-        slots = await self._wait_while_idle(idle_timeout_s, greeting, lambda: True)
+        slots = await self._wait_while_idle(has_work_left, idle_timeout_s, greeting, lambda: True)
         if not slots and "detached" in self._stop_requests.values():
             for client in self._clients.keys() - self._stop_requests.keys():
                 client.send(down=True)
         return slots
 
     async def wait_with_idle_services(
-        self, has_work_left: Callable[[], Awaitable[bool]], idle_timeout_s: float, greeting: Mapping[str, Any]
+        self, has_work_left: WorkCheck, idle_timeout_s: float, greeting: Mapping[str, Any]
     ) -> int:
         """Wait for work while the services stay up. Return the slots that it needs, or 0 if the services must stop."""
         self.has_scheduler = False
@@ -192,10 +201,10 @@ class ControlServer:
             return 0
         if self.envs is not None:
             self.envs.keep_only(self._list_client_env_ids())
-        return await self._wait_while_idle(idle_timeout_s, greeting, lambda: self._may_keep_services)
+        return await self._wait_while_idle(has_work_left, idle_timeout_s, greeting, lambda: self._may_keep_services)
 
     async def _wait_while_idle(
-        self, idle_timeout_s: float, greeting: Mapping[str, Any], may_wait: Callable[[], bool]
+        self, has_work_left: WorkCheck, idle_timeout_s: float, greeting: Mapping[str, Any], may_wait: Callable[[], bool]
     ) -> int:
         self.record_activity()
         while not self._is_stopping and may_wait():
@@ -208,6 +217,10 @@ class ControlServer:
             is_unwanted = not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state))
             if self._is_outdated or has_stop_request or is_unwanted:
                 self.stop()
+            elif not (self._has_rested or self._clients) and time.monotonic() >= self._last_used_s + _REST_S:
+                self._has_rested = True
+                if not await has_work_left() and self._has_rested:
+                    mark_idle(self._claim.record)
             else:
                 await self._reply_and_wait(greeting, _IDLE_POLL_S)
         return 0

@@ -1,7 +1,8 @@
 """Keeps some disk space for the database of a server that shares its disk with its jobs.
 
 The files of a failed job are removed only after its failure has been recorded. If the job has filled the disk, the
-database cannot record that, so without a reserve the run would wait for space that it occupies itself.
+database cannot record that, so without a reserve the run would wait for space that it occupies itself. The
+reserve stays when the server exits, so that the next one can start on a full disk, and clean up.
 """
 
 from __future__ import annotations
@@ -13,11 +14,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from warrener.config.state_directory import MIN_FREE_BYTES
+from warrener.config.state_directory import MIN_FREE_BYTES, RESERVE_FILE
 from warrener.core.concurrency import wait_for_event
 from warrener.core.system.files import allocate_space
 
-RESERVE_FILE = "reserve"
 RESERVE_BYTES = 8 * 1024 * 1024
 _STEP_BYTES = RESERVE_BYTES // 4
 """The reserve is given up in steps, because jobs that are still running may take the first ones."""
@@ -47,7 +47,7 @@ def adjust_reserve(state: Path) -> int:
 
 @asynccontextmanager
 async def keep_reserve(state: Path) -> AsyncIterator[None]:
-    """Maintain the reserve of a state directory while the context is open, and remove it afterwards."""
+    """Maintain the reserve of a state directory while the context is open."""
     is_closed = asyncio.Event()
 
     async def maintain() -> None:
@@ -63,5 +63,3 @@ async def keep_reserve(state: Path) -> AsyncIterator[None]:
     finally:
         is_closed.set()
         await task
-        with suppress(OSError):
-            (state / RESERVE_FILE).unlink()

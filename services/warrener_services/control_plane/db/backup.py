@@ -11,31 +11,34 @@ import os
 import re
 import shutil
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
-from sqlalchemy import Connection, func, inspect, select, text
+from sqlalchemy import Connection, func, select, text
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.system.processes import has_file_open, list_pids
+from warrener.model.task_states import TaskRole
 from warrener_services.control_plane.db import migrations
-from warrener_services.control_plane.db.postgresql_dumps import load_dump, verify_dump, write_dump
+from warrener_services.control_plane.db.postgresql_dumps import iter_dump_rows, load_dump, verify_dump, write_dump
 from warrener_services.control_plane.db.sqlite import copy_database
 from warrener_services.control_plane.db.store import open_store, parse_database_url
 from warrener_services.control_plane.db.tables import (
     format_creation_key,
     restore_points,
     to_microseconds,
-    upload_chunks,
-    uploads,
 )
 
 _EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 _MAX_POLLS = 10
 _DUMP_FILE = "store.dump"
+_FIRST_REVISION_WITH_STORE = 2
+"""An older database has the uploads in its own tables."""
+_RESULT_LIST_PATTERN = re.compile(r'"result_list": ?"([0-9a-f]{64})"')
 _LAST_NUMBER_QUERY = "SELECT COALESCE(MAX(number), 0) FROM restore_points"
 _REVOKE_CREDENTIALS = "DELETE FROM sessions; DELETE FROM login_codes; DELETE FROM api_tokens;"
 """A backup may contain sessions, login codes and API tokens that have since been ended, used or revoked."""
@@ -75,16 +78,46 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
     return DatabaseBackupInfo("postgresql", version, revision)
 
 
-async def has_stored_uploads(url: str) -> bool:
-    """Return whether a database of any revision refers to uploads that only the gateway's store has."""
-    async with open_store(url) as store:
-        return await store.read_raw(_has_stored_uploads)
+class NamedFiles(NamedTuple):
+    """The lists of files in the gateway's store that a database refers to, by their digests.
+
+    Attributes:
+        uploads: The manifest of each upload, after its project.
+        result_lists: The lists of the results that runs have published for clients. A cleanup may have deleted some.
+    """
+
+    uploads: list[tuple[str, str]]
+    result_lists: set[str]
 
 
-def _has_stored_uploads(connection: Connection) -> bool:
-    if inspect(connection).has_table(upload_chunks.name) and connection.scalar(select(upload_chunks.c.digest).limit(1)):
-        return False  # No gateway has moved them out of the database yet.
-    return connection.scalar(select(uploads.c.digest).limit(1)) is not None
+def read_named_files(directory: Path, revision: int) -> NamedFiles:
+    """Return what the database in a backup refers to."""
+    named = NamedFiles([], set())
+    if revision < _FIRST_REVISION_WITH_STORE:
+        return named
+    has_chunks = False
+    columns = {"uploads": ("project", "digest"), "upload_chunks": ("digest",), "tasks": ("role", "output")}
+    for table, values in _iter_backup_rows(directory, revision, columns):
+        if table == "uploads":
+            named.uploads.append((values[0], values[1]))
+        elif table == "upload_chunks":  # No gateway has moved the uploads out of the database yet.
+            has_chunks = True
+        elif values[0] == TaskRole.PUBLISH:
+            named.result_lists.update(_RESULT_LIST_PATTERN.findall(values[1] or ""))
+    return named._replace(uploads=[]) if has_chunks else named
+
+
+def _iter_backup_rows(
+    directory: Path, revision: int, columns: Mapping[str, Sequence[str]]
+) -> Iterator[tuple[str, Sequence[str]]]:
+    if (directory / _DUMP_FILE).exists():
+        yield from iter_dump_rows(directory / _DUMP_FILE, revision, columns)
+        return
+    with closing(sqlite3.connect(f"{(directory / 'store.db').as_uri()}?immutable=1", uri=True)) as database:
+        existing = {name for (name,) in database.execute("SELECT name FROM sqlite_schema")}
+        for table in existing.intersection(columns):
+            for row in database.execute(f"SELECT {', '.join(columns[table])} FROM {table}"):  # noqa: S608 - our own names
+                yield table, row
 
 
 def verify_store_backup(directory: Path, revision: int) -> None:

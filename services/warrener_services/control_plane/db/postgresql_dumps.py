@@ -15,7 +15,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Generator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from itertools import takewhile
 from pathlib import Path
@@ -82,6 +82,16 @@ def verify_dump(dump: Path, revision: int) -> None:
     """Read a dump as a restore does. Raise `InvalidRequestError` if that fails, or a table is missing."""
     for _ in _read_dump(dump, revision):
         pass
+
+
+def iter_dump_rows(dump: Path, revision: int, columns: Mapping[str, Sequence[str]]) -> Iterator[tuple[str, list[str]]]:
+    """Yield some columns of some tables, each row with its table's name. The values keep the escapes of `COPY`."""
+    for part in _read_dump(dump, revision):
+        if isinstance(part, _TableRows) and part.name in columns:
+            positions = [part.columns.index(name) for name in columns[part.name]]
+            for line in part.lines:
+                values = line.decode(errors="replace").rstrip("\n").split("\t")
+                yield part.name, [values[position] for position in positions]
 
 
 async def load_dump(connection: PrimaryConnection, dump: Path, revision: int, replaced_revision: int) -> None:

@@ -47,8 +47,8 @@ async def list_suspensions(request: KindRequest) -> list[SuspensionView]:
 async def suspend(request: KindRequest, fields: SuspensionRequest) -> SuspensionView:
     """Stop dispatching new work to the given workers, or stop dispatching the given group of tasks.
 
-    Running attempts continue until they finish. The response is sent once the suspension is committed, and it
-    persists across restarts. The schedulers notify the workers within about a second.
+    Running attempts continue until they finish. The response is sent once the suspension is committed and the
+    schedulers have had time to read it. It persists across restarts.
     """
     gateway = request.gateway
     scope = cast("SuspensionScope", request.kind)
@@ -77,8 +77,7 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
         return existing
 
     stored = await gateway.write(write)
-    if scope not in WORKER_SCOPES:
-        await wait_for_schedulers()
+    await wait_for_schedulers()
     return SuspensionView.from_row(stored, warning=warning)
 
 

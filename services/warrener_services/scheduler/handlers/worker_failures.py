@@ -2,7 +2,7 @@
 
 **Silent workers.** The attempts of a silent worker become unreachable, and an alert is raised. A worker counts as
 silent only while the broker works, which the scheduler checks by receiving its own messages back. There is no alert for
-a worker that shut down cleanly or is drained, or whose host has failed or has only just come back.
+a worker that shut down cleanly, is drained and has no tasks, or whose host has failed or has only just come back.
 
 **Poison tasks.** A *crash* is the end of a worker instance while it holds an attempt. Either the lease expired while
 other workers kept sending heartbeats, or the worker restarted without announcing a shutdown. Other tasks on the same
@@ -210,6 +210,10 @@ def _mark_unreachable(tick: Tick, silent: set[str]) -> None:
         tick.state.schedule_poll(tick.now)
 
 
+def _has_attempts(tick: Tick, name: str) -> bool:
+    return any(row.worker == name for row in tick.state.attempts.in_flight.values())
+
+
 def _alert_worker_lost(tick: Tick, name: str) -> None:
     worker = tick.state.fleet.get(name)
     host, site = ("", "") if worker is None else (worker.host, worker.site)
@@ -218,7 +222,7 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
         ("host", host),
         ("site", site),
     } & tick.state.fleet.restrictions.suspensions.active.keys()
-    if tick.state.fleet.get_left_at(name) is not None or drained:
+    if tick.state.fleet.get_left_at(name) is not None or (drained and not _has_attempts(tick, name)):
         return
     if worker is not None and tick.state.fleet.is_returning(worker, tick.now):
         return

@@ -17,6 +17,9 @@ import pytest
 from tests.support.users import create_user
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
+from warrener.files.digests import DigestCache
+from warrener.files.directory_store import DirectoryStore
+from warrener.files.manifest import Entry, Manifest
 from warrener.messages.signing import create_keys
 from warrener.model.ids import RunId, new_run_id
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
@@ -195,17 +198,29 @@ async def test_seven_backups_have_one_copy_and_each_restores_alone(tmp_path: Pat
     assert [path.read_bytes() for path in stored] == [CONTENT, CONTENT]
 
 
-async def test_backup_stops_on_a_host_without_the_uploads(settings: Settings, tmp_path: Path) -> None:
+def store_list(root: Path, content: bytes) -> str:
+    return DirectoryStore(root / "store/a", DigestCache(root / "digests")).add_bytes(content)
+
+
+async def test_backup_needs_every_uploaded_file(settings: Settings, tmp_path: Path) -> None:
     await accept(settings, "before")
-    await create_backup(settings, tmp_path / "without-uploads")
+    manifest = Manifest([Entry("data.bin", "file", 0o644, 0, len(CONTENT), DIGEST)]).to_bytes()
+    row = UploadRow("a", hashlib.sha256(manifest).hexdigest(), "key", NOW)
     async with open_store(settings.store_url) as store:
-        await store.transact(lambda tx: tx.uploads.register(UploadRow("a", DIGEST, "key", NOW)))
-    with pytest.raises(InvalidRequestError, match=r"the gateway's store \S.* does not exist"):
+        await store.transact(lambda tx: tx.uploads.register(row))
+    with pytest.raises(InvalidRequestError, match=f"lacks the upload {row.digest[:12]} of the project a"):
+        await create_backup(settings, tmp_path / "backup")
+    store_list(settings.gateway_store_dir, manifest)
+    store_content(settings.gateway_store_dir, "another")
+    damaged = store_content(settings.gateway_store_dir, "a", b"damaged")
+    with pytest.raises(InvalidRequestError, match=r"lacks the uploaded file data\.bin"):
         await create_backup(settings, tmp_path / "backup")
     assert not list(tmp_path.glob("*backup*"))
+    await create_backup(settings, tmp_path / "partial", allows_missing=True)
+    assert verify_backup(tmp_path / "partial").missing == "the uploaded file data.bin of the project a"
 
-    store_content(settings.gateway_store_dir, "a")
-    await create_backup(settings, tmp_path / "backup")
+    damaged.write_bytes(CONTENT)
+    assert (await create_backup(settings, tmp_path / "backup")).missing == ""
     assert [path.read_bytes() for path in (tmp_path / "backup").rglob(DIGEST)] == [CONTENT]
 
 

@@ -52,6 +52,16 @@ def test_one_alert_is_raised_when_worker_dies_and_resolved_when_it_returns(
     assert list_lost_alerts(harness) == [("job-a", False), ("job-a", True)]
 
 
+@pytest.mark.parametrize("has_task", [True, False])
+def test_death_of_drained_worker_is_an_alert_only_if_it_has_a_task(harness, two_workers, has_task):
+    failing, survivor = two_workers
+    if has_task:
+        harness.start_job(failing)
+    harness.drain("worker", failing.name)
+    advance_with_heartbeats(harness, 30, survivor)
+    assert list_lost_alerts(harness) == [("job-a", False)] * has_task
+
+
 def test_task_of_silent_worker_is_unreachable_until_next_heartbeat(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:

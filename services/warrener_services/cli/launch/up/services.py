@@ -38,7 +38,7 @@ from warrener.runtime.service import schedule_forced_exit
 from warrener_services.cli.latest_link import LATEST_LINK, remove_outdated_link
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
-from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
+from warrener_services.cli.launch.disk_reserve import keep_reserve
 from warrener_services.cli.launch.local_jobs import stop_local_jobs
 from warrener_services.cli.launch.local_settings import BROKER, get_local_settings
 from warrener_services.cli.launch.on_demand_workers import OnDemandWorkers
@@ -83,8 +83,6 @@ async def run_services(settings: Settings, control: ControlServer, apps: Sequenc
     """Run the gateway until it is time to exit, and the other services whenever they are needed."""
     from warrener_services.gateway import __main__ as gateway
 
-    with suppress(OSError):  # After a crash on a full disk, opening the database needs space.
-        (settings.state / RESERVE_FILE).unlink()
     # This connection keeps the in-process broker alive while services start and stop.
     async with _open_database(settings, control, is_up=is_up) as store, open_broker(BROKER, name="up") as broker:
         # The process has one health endpoint for all services.
@@ -166,7 +164,7 @@ class _OnDemandServices:
         idle_timeout_s = self.settings.idle_timeout.total_seconds()
         greeting = self._build_greeting(0, has_interrupted_runs=await has_unfinished_runs(self._store, None))
         await self._check_latest_link()
-        while min_slots := await control.wait_for_work(idle_timeout_s, greeting):
+        while min_slots := await control.wait_for_work(self._has_work_left, idle_timeout_s, greeting):
             local = get_local_settings(self.settings, min_slots)
             self._started_at = datetime.now(UTC)
             try:
