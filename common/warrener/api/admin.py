@@ -152,7 +152,9 @@ class SettingDefinition(RequestModel):
 class SecretDefinition(RequestModel):
     """The value of a project's secret."""
 
-    value: str = Field(min_length=1, max_length=65_536, repr=False)
+    value: str = Field(
+        min_length=1, max_length=65_536, repr=False, description="A single line loses the line breaks at its end."
+    )
 
 
 class SecretView(ResponseModel):

@@ -116,6 +116,9 @@ class CreateTokenRequest(RequestModel):
     )
     project: ProjectText | None = Field(default=None, description="The only project in which it works.")
     user: UserName | None = Field(default=None, description="Its user. Only an administrator may name another one.")
+    key: Annotated[str, Field(max_length=200)] | None = Field(
+        default=None, description="An idempotency key. The token replaces one that was created with the same key."
+    )
 
 
 class TokenView(ResponseModel):
@@ -189,6 +192,10 @@ class SetMemberRequest(RequestModel):
 
     role: MemberRole
     only_new: bool = Field(default=False, description="Whether to refuse if it is a member with another role.")
+    seen_role: MemberRole | None = Field(
+        default=None,
+        description="The role that the caller has seen. If it has changed or ended since, nothing changes.",
+    )
 
 
 class ProjectMemberView(ResponseModel):
@@ -197,6 +204,7 @@ class ProjectMemberView(ResponseModel):
     kind: MemberKind
     name: LongString
     role: Role
+    is_disabled: bool = Field(default=False, description="Whether it is a user who has been disabled.")
 
 
 class TokenQuery(RequestModel):

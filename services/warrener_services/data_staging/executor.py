@@ -40,12 +40,23 @@ from warrener.worker.transfers import TransferSuspension
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.published_outputs import RESULT_LIST, check_named_results, describe_publication, list_requested
+from warrener.workflows.published_outputs import (
+    RESULT_LIST,
+    ResultList,
+    check_named_results,
+    describe_publication,
+    list_requested,
+)
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.item_copies import ItemCopier
 from warrener_services.data_staging.progress import StagingProgressTracker
-from warrener_services.data_staging.publishing import BucketPublisher, offer_to_client, publish_to_directory
+from warrener_services.data_staging.publishing import (
+    BucketPublisher,
+    keep_result_list,
+    offer_to_client,
+    publish_to_directory,
+)
 from warrener_services.data_staging.sensors import check_file_sensor, check_url_sensor
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.data_staging.task_output import build_output, describe_results, report_published
@@ -176,4 +187,8 @@ class StageExecutor:
             result = await publish_to_directory(
                 spec, publication, upstream, run.files, access, run_id=assignment.dispatch.run
             )
-        return await run_in_thread(report_published, result, publication.patterns, assignment)
+        output = await run_in_thread(report_published, result, publication.patterns, assignment)
+        if "omitted" in output:
+            await run_in_thread(keep_result_list, ResultList(to, publication, result.list_files()), run)
+            await run.commit()
+        return output

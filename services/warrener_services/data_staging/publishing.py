@@ -102,18 +102,18 @@ async def publish_to_directory(
 
 async def offer_to_client(to: str, run: Publication, outputs: FileView, task: TaskDirectoryTransfer) -> list[Entry]:
     """Send results and their list to the gateway for the client, which alone has their directory, and return them."""
-
-    def store() -> list[Entry]:
-        entries = select_published(outputs, run.patterns)
-        data = ResultList(to, add_lineage(run, outputs, entries), entries).to_bytes()
-        digest = task.files.local.add_bytes(data)
-        task.outputs[RESULT_LIST] = Entry(RESULT_LIST, "file", 0o644, time.time_ns(), len(data), digest)
-        return entries
-
-    entries = await run_in_thread(store)
+    entries = await run_in_thread(select_published, outputs, run.patterns)
+    await run_in_thread(lambda: keep_result_list(ResultList(to, add_lineage(run, outputs, entries), entries), task))
     await task.commit()  # If the gateway's store is the run's bucket, this already puts the list there.
     await task.files.send_to_gateway([*entries, task.outputs[RESULT_LIST]])
     return entries
+
+
+def keep_result_list(results: ResultList, task: TaskDirectoryTransfer) -> None:
+    """Make a list of results an output of the publish task. This blocks on disk I/O."""
+    data = results.to_bytes()
+    digest = task.files.local.add_bytes(data)
+    task.outputs[RESULT_LIST] = Entry(RESULT_LIST, "file", 0o644, time.time_ns(), len(data), digest)
 
 
 class BucketPublisher:

@@ -167,6 +167,7 @@ def _create_browser_access(
         return BrowserAccess(address, sessions)
     from warrener_services.gateway.oidc.logins import SingleSignOn
 
+    gateway.has_single_sign_on = True
     return BrowserAccess(address, sessions, SingleSignOn(gateway, settings))
 
 

@@ -37,6 +37,7 @@ from warrener_services.gateway.middleware.browsers import (
     SESSION_SCOPE_KEY,
     BrowserAccess,
     get_route_path,
+    is_navigation,
     is_ui_request,
 )
 from warrener_services.gateway.middleware.request_guard import (
@@ -373,7 +374,11 @@ def build_error_response(error: Exception, path: str, viewer: ApiCaller | None =
     return _build_problem_response(status, adapt_problems(problems, viewer), headers)
 
 
-async def _handle_error(request: Request, error: Exception) -> JSONResponse:
+async def _handle_error(request: Request, error: Exception) -> Response:
+    if request.scope.get(SESSION_SCOPE_KEY) and is_navigation(request.scope):  # Somebody has followed a link.
+        from warrener_services.gateway.web.app import show_error
+
+        return await show_error(request, error)
     viewer = request.scope.get(CALLER_SCOPE_KEY) if request.scope.get(SESSION_SCOPE_KEY) else None
     return build_error_response(error, request.url.path, viewer)
 

@@ -204,6 +204,7 @@ class GatewayContext:
     manifest_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one uploaded manifest is in memory at a time."""
     contents: GatewayStore = field(default_factory=lambda: GatewayStore(SiteLayout("gateway", Path("/nonexistent"))))
+    has_single_sign_on: bool = False
     result_lists: LRUCache[tuple[str, str], FileTree] = field(default_factory=lambda: LRUCache(8))
     """The published results that were read last, by project and the digest of their list."""
     local_access: LocalAccess | None = None

@@ -261,7 +261,7 @@ def _read_secret(name: str, *, has_arguments: bool) -> str:
         )
     if sys.stdin is not None and sys.stdin.isatty():
         return getpass(f"Value of {name}: ")
-    return read_stdin().removesuffix("\n")
+    return read_stdin()
 
 
 @command(_DELETE_EPILOG)

@@ -35,7 +35,8 @@ async def prepare_secrets(request: KindRequest, file: Mapping[str, Json]) -> Pre
             raise ConflictError("there is no key for secrets before a scheduler has run; start one, or run a workflow")
         old = {row.name for row in secrets.list_all(project)}
         for name, secret in given.items():
-            secrets.put(SecretRow(project, name, seal(key, project, name, secret.value), request.by, journal.now))
+            sealed = seal(key, project, name, trim_secret(secret.value))
+            secrets.put(SecretRow(project, name, sealed, request.by, journal.now))
         if sum(len(row.name + row.sealed) for row in secrets.list_all(project)) > MAX_SECRETS_BYTES:
             raise ConflictError(f"the encrypted secrets of {project} would exceed 128 KiB; delete some of them")
         return [
@@ -55,8 +56,16 @@ async def delete_secret(request: KindRequest) -> ObjectChange:
     return request.describe_deletion()
 
 
+def trim_secret(value: str) -> str:
+    """Drop the line break that `echo` or pasting adds to a password. A key of several lines may need its last one."""
+    line = value.rstrip("\r\n")
+    return value if "\n" in line else line
+
+
 def _validate_secret(name: str, secret: SecretDefinition) -> None:
     if not SECRET_NAME_PATTERN.fullmatch(name):
         raise ValueError(SECRET_NAME_RULE)
+    if not trim_secret(secret.value):
+        raise ValueError("the value is empty")
     if "\0" in secret.value:
         raise ValueError("an environment variable cannot contain NUL; encode the value, for example with base64")

@@ -105,7 +105,9 @@ async def create_token(request: KindRequest, body: CreateTokenRequest) -> NewTok
             check_project(tx, project, is_visible=caller.has_role(project, Role.LAUNCHER))
         if sum(row.expires_at > now for row in tx.tokens.list_for_user(user.name)) >= MAX_TOKENS_PER_USER:
             raise ConflictError(f"{user.name} has too many tokens (limit: {MAX_TOKENS_PER_USER}); revoke some first")
-        secret, row = tx.tokens.create(user.name, body.name, now=now, lifetime=lifetime, limited_to=project)
+        secret, row = tx.tokens.create(
+            user.name, body.name, now=now, lifetime=lifetime, limited_to=project, key=body.key or ""
+        )
         return NewTokenView.from_row(row, project=project, token=secret)
 
     return await gateway.write(write)

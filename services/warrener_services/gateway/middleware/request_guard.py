@@ -20,6 +20,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from email.utils import formatdate
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
@@ -203,7 +204,7 @@ class RequestGuardMiddleware:
             # HEAD is GET without the body (RFC 9110, 9.3.2). The server drops the body, as its own scope says HEAD.
             scope = {**scope, "method": "GET", IS_HEAD_SCOPE_KEY: True}
         self._browsers.address.apply_base_path(scope)
-        send_response = _add_common_headers(send, is_ui=is_ui_request(scope))
+        send_response = _add_common_headers(send, scope)
         try:
             _check_framing(scope)
             is_authenticated = await self._authenticate(scope)
@@ -213,11 +214,11 @@ class RequestGuardMiddleware:
         except _RequestRejectedError as rejection:
             if rejection.reason:
                 self._rejections.record(rejection.reason, _get_client_address(scope))
-            await _send_error(send_response, rejection.status, str(rejection), *rejection.headers)
+            await _send_error(scope, send_response, rejection.status, str(rejection), *rejection.headers)
         except OverloadedError as error:
             self._rejections.record("gateway overloaded", _get_client_address(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()
-            await _send_error(send_response, 429, str(error), (b"retry-after", retry_after))
+            await _send_error(scope, send_response, 429, str(error), (b"retry-after", retry_after))
 
     async def _authenticate(self, scope: Scope) -> bool:
         """Return whether a request is authenticated. Raise `_RequestRejectedError` if it is not, but has to be."""
@@ -402,7 +403,7 @@ class _TrackedResponse:
                 if error.is_revoked
                 else _RequestRejectedError(503, "", _PERMISSIONS_LOST, *_RETRY_HEADERS)
             )
-            await _send_error(self._send, rejection.status, str(rejection), *rejection.headers)
+            await _send_error(self._scope, self._send, rejection.status, str(rejection), *rejection.headers)
         elif self._is_open_stream:
             await self._send({"type": "http.response.body"})
 
@@ -521,9 +522,10 @@ def replay_body(body: bytes, receive: Receive) -> Receive:
     return replay
 
 
-def _add_common_headers(send: Send, *, is_ui: bool) -> Send:
+def _add_common_headers(send: Send, scope: Scope) -> Send:
     async def send_response(event: AsgiMessage) -> None:
         if event["type"] == "http.response.start":
+            is_ui = is_ui_request(scope) or (event["status"] >= HTTPStatus.BAD_REQUEST and is_navigation(scope))
             date = (b"date", formatdate(usegmt=True).encode())
             event["headers"] = [date, *add_security_headers(event["headers"], is_ui=is_ui)]
         await send(event)
@@ -531,8 +533,13 @@ def _add_common_headers(send: Send, *, is_ui: bool) -> Send:
     return send_response
 
 
-async def _send_error(send: Send, status: int, message: str, *headers: Header) -> None:
-    body = json.dumps({"problems": [message]}).encode()
-    first = [(b"content-type", b"application/json"), (b"content-length", str(len(body)).encode())]
+async def _send_error(scope: Scope, send: Send, status: int, message: str, *headers: Header) -> None:
+    if is_navigation(scope):
+        body = f"This address cannot be opened: {message}.".encode()
+        media_type = b"text/plain; charset=utf-8"
+    else:
+        body = json.dumps({"problems": [message]}).encode()
+        media_type = b"application/json"
+    first = [(b"content-type", media_type), (b"content-length", str(len(body)).encode())]
     await send({"type": "http.response.start", "status": status, "headers": [*first, *headers]})
     await send({"type": "http.response.body", "body": body})

@@ -14,6 +14,7 @@ from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePageView, TaskInputsView
 from warrener.core.errors import ConflictError, NotFoundError
+from warrener.files.workspace import format_names
 from warrener.formats.field_types import SanitizeForStorage
 from warrener.messages.files import Layer, parse_task_files
 from warrener.messages.run_files import (
@@ -108,9 +109,13 @@ async def download_archive(run: RunIdParam, gateway: GatewayDep) -> Response:
     row = reader.run
     if not (files := await reader.list_published()):
         raise NotFoundError(f"run {row.id} has no published files")
-    if unlisted := await reader.count_unlisted():
+    if unlisted := reader.unlisted_count:
         raise ConflictError(
             f"an archive would lack {unlisted:,} of the files of run {row.id}; copy them from their destination"
+        )
+    if lost := await reader.list_lost():
+        raise ConflictError(
+            f"an archive would lack {format_names(lost)} of run {row.id}, which the server no longer has"
         )
     name = make_safe_name(f"{row.workflow}-{row.id[:8]}")
     parts = iter_archive(reader, files, name, row.finished_at or row.accepted_at)

@@ -23,6 +23,7 @@ from warrener.model.users import MemberKind, Role
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.users import ProjectMemberRow
 from warrener_services.gateway.callers import ApiCaller
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.kinds.users import check_project, get_user, wait_for_cached_callers
 from warrener_services.gateway.middleware.users import confirm_caller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
@@ -68,7 +69,7 @@ async def leave_project(name: ProjectText, caller: CallerDep, gateway: GatewayDe
 
     def write(tx: Transaction) -> UserView:
         user = get_user(tx, caller.user)
-        with _keep_a_maintainer(tx, name):
+        with _keep_a_maintainer(gateway, tx, name):
             was_member = tx.projects.delete_member(name, MemberKind.USER, user.name)
         if name in tx.projects.get_roles(user, gateway.clock.now()):
             raise ConflictError(
@@ -96,7 +97,12 @@ def _check_own_account(caller: ApiCaller) -> None:
 @router.get("/projects/{project}/members", summary="List a project's members", name="list_project_members")
 async def list_members(project: ProjectText, gateway: GatewayDep) -> list[ProjectMemberView]:
     """List the groups and the users that have a role in a project."""
-    return [*map(ProjectMemberView.from_row, await gateway.read(lambda tx: _list_members(tx, project)))]
+
+    def read(tx: Transaction) -> list[ProjectMemberView]:
+        rows = _list_members(tx, project)
+        return [ProjectMemberView.from_row(row, is_disabled=_is_disabled(tx, row)) for row in rows]
+
+    return await gateway.read(read)
 
 
 @router.put("/projects/{project}/members/{kind}/{name:path}", summary="Add a member, or change a member's role")
@@ -113,20 +119,27 @@ async def set_project_member(
 
     If an administrator adds a user who has no default project, this project becomes their default.
     """
+    name = _normalize_name(kind, name)
     row = ProjectMemberRow(project, kind, name, request.role)
 
     def write(tx: Transaction) -> None:
         confirm_caller(tx, caller, gateway.clock.now())
+        tx.projects.lock_members()
         roles = {(other.kind, other.name): other.role for other in _list_members(tx, project)}
-        if (held := roles.pop((kind, name), request.role)) != request.role and request.only_new:
+        held = roles.pop((kind, name), None)
+        if request.only_new and held not in (None, request.role):
             raise ConflictError(f"name: {name} is already a member, as a {held}; change that role instead")
+        if request.seen_role and held not in (request.seen_role, request.role):
+            raise ConflictError(
+                f"{name} has {f'become a {held}' if held else 'been removed'} meanwhile; nothing was changed"
+            )
         if len(roles) >= MAX_MEMBERS:
             raise ConflictError(f"{project} has too many members (limit: {MAX_MEMBERS:,}); use groups instead")
         if kind is MemberKind.USER:
             user = get_user(tx, name)  # Otherwise, whoever first logs in with this name would get the role.
             if caller.is_admin and user.default_project is None and not user.is_admin:
                 tx.users.update(name, default_project=project)
-        with _keep_a_maintainer(tx, project):
+        with _keep_a_maintainer(gateway, tx, project):
             tx.projects.set_member(row)
 
     await gateway.write(write)
@@ -138,12 +151,13 @@ async def remove_project_member(
     project: ProjectText, kind: MemberKind, name: _MemberNameParam, caller: CallerDep, gateway: GatewayDep
 ) -> ProjectMemberView:
     """Remove a user or a group from a project. Their runs continue, but their deployments start no new ones."""
+    name = _normalize_name(kind, name)
 
     def write(tx: Transaction) -> ProjectMemberView:
         confirm_caller(tx, caller, gateway.clock.now())
         for row in _list_members(tx, project):
             if (row.kind, row.name) == (kind, name):
-                with _keep_a_maintainer(tx, project):
+                with _keep_a_maintainer(gateway, tx, project):
                     tx.projects.delete_member(project, kind, name)
                 return ProjectMemberView.from_row(row)
         raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener admin projects members {project}`")
@@ -152,18 +166,33 @@ async def remove_project_member(
 
 
 @contextmanager
-def _keep_a_maintainer(tx: Transaction, project: str) -> Iterator[None]:
+def _keep_a_maintainer(gateway: GatewayContext, tx: Transaction, project: str) -> Iterator[None]:
     """Raise `ConflictError`, which undoes the transaction, if a change leaves a project without its last maintainer."""
     tx.projects.lock_members()
-    before = _list_maintainers(tx, project)
+    before = _list_maintainers(gateway, tx, project)
     yield
-    if before and not _list_maintainers(tx, project):
+    if before and not _list_maintainers(gateway, tx, project):
         raise ConflictError(f"{before[0]} is the last maintainer of {project}; make somebody else a maintainer first")
 
 
-def _list_maintainers(tx: Transaction, project: str) -> list[str]:
-    maintainers = (row for row in tx.projects.list_members(project) if row.role == Role.MAINTAINER)
-    return [row.name for row in maintainers if row.kind == MemberKind.GROUP or not get_user(tx, row.name).is_disabled]
+def _list_maintainers(gateway: GatewayContext, tx: Transaction, project: str) -> list[str]:
+    """Return those who can act as maintainers. Without single sign-on, nobody is in a group."""
+    return [
+        row.name
+        for row in tx.projects.list_members(project)
+        if row.role == Role.MAINTAINER
+        and not _is_disabled(tx, row)
+        and (row.kind == MemberKind.USER or gateway.has_single_sign_on)
+    ]
+
+
+def _is_disabled(tx: Transaction, member: ProjectMemberRow) -> bool:
+    return member.kind == MemberKind.USER and get_user(tx, member.name).is_disabled
+
+
+def _normalize_name(kind: MemberKind, name: str) -> str:
+    """Return a name as it is stored. Only those of groups can have capitals and spaces."""
+    return name.strip().lower() if kind == MemberKind.USER else name
 
 
 def _list_members(tx: Transaction, project: str) -> list[ProjectMemberRow]:

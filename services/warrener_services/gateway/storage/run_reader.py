@@ -69,13 +69,17 @@ class RunReader:
 
     The methods raise `NotFoundError` if a path cannot be read, and `ConflictError` if they need a worker and none
     responds.
+
+    Attributes:
+        unlisted_count: How many files `list_published` has left out.
     """
 
     def __init__(self, gateway: GatewayContext, run: RunRow, layers: Sequence[Layer]) -> None:
         self._gateway = gateway
         self._client = SiteFileClient(gateway, run.project)
         self._published: FileTree | None = None
-        self._unlisted_count = 0
+        self.unlisted_count = 0
+        self._is_offered = False  # Whether the gateway's store has the results for a client.
         self._locations: Mapping[str, str] = {}  # By digest, the run's own paths of results that only its site has.
         self._sees_all = current_access.get().caller.has_role(run.project, Role.VIEWER)
         self.layers = self._client.pack(layers)
@@ -90,8 +94,8 @@ class RunReader:
     async def list_published(self) -> list[Entry]:
         """Return the files that the run has published, sorted by path.
 
-        Of those that it has delivered to a directory or a bucket, only the first thousand are known, without digests.
-        Those of version 0.2 are known only while a worker responds.
+        Those that it has delivered to a directory or a bucket may lack digests. If they are too many for its task's
+        output, the rest is known only while a worker responds. So are the results of version 0.2.
         """
         try:
             files = (await self._load_published()).files
@@ -99,10 +103,14 @@ class RunReader:
             return []
         return [entry for entry in files if entry.kind == "file" and entry.path != RESULT_LIST]
 
-    async def count_unlisted(self) -> int:
-        """Return how many published files `list_published` leaves out."""
-        await self._load_published()
-        return self._unlisted_count
+    async def list_lost(self) -> list[str]:
+        """Return the paths of the published files that the gateway should have, and has not."""
+        files = await self.list_published()
+        if not self._is_offered or self._gateway.contents.is_workers_site:
+            return []
+        with explain_store_errors():
+            stored = await self._gateway.contents.find_sizes(self.run.project, {file.digest for file in files})
+        return [file.path for file in files if file.digest not in stored]
 
     async def find(self, path: str, first_entry: int = 0, *, wait: bool = True) -> RunFileResponse:
         """Return the size and the digest of a file, or a page of the entries of a directory."""
@@ -212,33 +220,43 @@ class RunReader:
         if self._published is None:
             text = await self._gateway.read(lambda tx: tx.file_references.get_publication(self.run.id))
             output: Json = json.loads(text or "{}")
-            if "result_list" in output:
-                self._published = await (
-                    self._load_result_list_from_site()
-                    if output["result_list"] == RESULT_LIST
-                    else load_result_list(self._gateway, self.run.project, output["result_list"])
-                )
-                if not self._sees_all:  # The list has the values of parameters that the caller may not see.
-                    files = (entry for entry in self._published.files if entry.path != RESULT_LIST)
-                    self._published = await asyncio.to_thread(FileTree.build, Manifest(files))
-            else:
-                files = output.get("files", ())
-                self._unlisted_count = output.get("omitted", 0)
-                entries = (Entry(file["path"], "file", size_bytes=file["size_bytes"]) for file in files)
-                self._published = FileTree.build(Manifest(entries))
+            self._published = await self._load_listed(output)
+            if not self._sees_all and RESULT_LIST in self._published.files.entries:
+                # The list has the values of parameters that the caller may not see.
+                files = (entry for entry in self._published.files if entry.path != RESULT_LIST)
+                self._published = await asyncio.to_thread(FileTree.build, Manifest(files))
         return self._published
 
+    async def _load_listed(self, output: Json) -> FileTree:
+        """Return the files that the output of a publish task names."""
+        if output.get("result_list") == RESULT_LIST:
+            return await self._load_result_list_from_site()
+        if "result_list" in output:
+            self._is_offered = True
+            return await load_result_list(self._gateway, self.run.project, output["result_list"])
+        if "omitted" in output:
+            with suppress(NoWorkerError):
+                if (tree := await self._load_result_list_from_site()) is not _NO_FILES:
+                    return tree
+            self.unlisted_count = output["omitted"]
+        entries = (Entry(file["path"], "file", size_bytes=file["size_bytes"]) for file in output.get("files", ()))
+        return FileTree.build(Manifest(entries))
+
     async def _load_result_list_from_site(self) -> FileTree:
-        """Return the results of version 0.2, which left them and their list among the run's files."""
+        """Return the results whose list is among the run's files, like the results themselves."""
         if not self.layers:
             return _NO_FILES
         try:
             file = self._check(RESULT_LIST, await self.request(FindFile(path=RESULT_LIST), wait=True))
+            if (tree := self._gateway.result_lists.get((self.run.project, file.digest))) is not None:
+                return tree
             content = b"".join([part async for part in self.read(RESULT_LIST, file, 0, file.size_bytes)])
             tree = await asyncio.to_thread(_parse_result_list, content, file.digest)
         except (NotFoundError, InvalidManifestError):
             return _NO_FILES
         self._locations = (await asyncio.to_thread(json.loads, content)).get("locations", {})
+        if not self._locations:  # Only version 0.2 has written them.
+            self._gateway.result_lists[self.run.project, file.digest] = tree
         return tree
 
 
@@ -251,6 +269,9 @@ async def load_result_list(gateway: GatewayContext, project: str, digest: str) -
     """Return the results that a worker has sent to the gateway, and their list. There are none without that list."""
     if not KEY_PATTERN.fullmatch(digest):
         return _NO_FILES
+    with explain_store_errors():
+        if not await gateway.contents.find_sizes(project, [digest]):  # Any gateway may have cleaned up.
+            return _NO_FILES
     tree = gateway.result_lists.get((project, digest))
     if tree is None:
         with explain_store_errors():

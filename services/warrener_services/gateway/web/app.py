@@ -63,14 +63,15 @@ def get_web_app() -> FastAPI:
     for router in WEB_ROUTERS:
         # The request guard decides which static files need a login.
         app.include_router(router, dependencies=[] if router is static_files.router else [Depends(authorize)])
-    app.add_exception_handler(WarrenerError, _handle_error)
+    app.add_exception_handler(WarrenerError, show_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
     app.add_exception_handler(Exception, _handle_unexpected_error)
     return app
 
 
-async def _handle_error(request: Request, error: Exception) -> Response:
+async def show_error(request: Request, error: Exception) -> Response:
+    """Return the page for an error."""
     access = current_access.get()
     lacks_project = (
         access.is_for_one_project and not access.selected_project and not access.caller.get_role(access.project)
@@ -92,7 +93,7 @@ async def _handle_unexpected_error(request: Request, error: Exception) -> Respon
 async def _handle_validation_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RequestValidationError)
     found = [{**problem, "loc": problem["loc"][1:]} for problem in error.errors()]
-    return await _handle_error(request, build_request_error(found, "query", []))
+    return await show_error(request, build_request_error(found, "query", []))
 
 
 async def _handle_http_error(request: Request, error: Exception) -> Response:

@@ -1,6 +1,6 @@
 """Find the results of a run: what its function has returned, the files that it has published, and its main report.
 
-The macro `run_results` of `results.html` displays them. No function here waits for a worker.
+The macro `run_results` of `results.html` displays them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from warrener.core.errors import NotFoundError
 from warrener.formats.json_utils import Json
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import tasks
-from warrener_services.gateway.storage.run_reader import open_run
+from warrener_services.gateway.storage.run_reader import RunReader, open_run
 from warrener_services.gateway.web.documents import sort_reports
 from warrener_services.gateway.web.previews import Preview, preview_value
 
@@ -33,11 +33,13 @@ class RunResults(NamedTuple):
         values: The previews of what the run's function has returned.
         files: The published files, beginning with the reports among them.
         reports: The paths of the reports among both, beginning with the main one.
+        unlisted_count: How many further files the run has published, whose names only their destination knows now.
     """
 
     values: Sequence[Preview] = ()
     files: Sequence[PublishedFile] = ()
     reports: Sequence[str] = ()
+    unlisted_count: int = 0
 
     @property
     def report(self) -> str:
@@ -50,7 +52,9 @@ async def load_run_results(gateway: GatewayContext, run: RunView, function_task:
     if not run.is_finished:
         return RunResults()
     output = await _load_output(gateway, run.id, function_task) if function_task else None
-    return build_run_results(output, await list_published_files(gateway, run.id))
+    reader = await open_run(gateway, run.id)
+    files = await _list_files(reader)
+    return build_run_results(output, files)._replace(unlisted_count=reader.unlisted_count)
 
 
 def build_run_results(output: Json, files: Sequence[PublishedFile]) -> RunResults:
@@ -64,7 +68,10 @@ def build_run_results(output: Json, files: Sequence[PublishedFile]) -> RunResult
 
 async def list_published_files(gateway: GatewayContext, run: str) -> list[PublishedFile]:
     """Return the files that a run has published."""
-    reader = await open_run(gateway, run)
+    return await _list_files(await open_run(gateway, run))
+
+
+async def _list_files(reader: RunReader) -> list[PublishedFile]:
     return [PublishedFile(file.path, file.size_bytes) for file in await reader.list_published()]
 
 

@@ -244,10 +244,7 @@ async def check_version(
         if started := await gateway.read(lambda tx: tx.runs.get_by_keys(keys)):
             return next(iter(started.values()))
     change = "has been withdrawn" if deployed is None else f"has been replaced by version {deployed.version}"
-    raise ConflictError(
-        f"version {seen} of {name} {change}, so nothing was started; reload the page, and then enter your values "
-        "and choose your files again"
-    )
+    raise ConflictError(f"version {seen} of {name} {change}, so nothing was started")
 
 
 def _find_source(tx: Transaction, project: str, name: str, source_run: str | None) -> _WorkflowSource:

@@ -81,6 +81,8 @@ async def test_project_keeps_its_last_maintainer(ui_server: UiServer, headers: H
     members = "/api/v1/projects/north/members/user"
     http = ui_server.http
     ada = headers["ada"]
+    # Without single sign-on, nobody is in a group.
+    await http.put("/api/v1/projects/north/members/group/staff", json={"role": "maintainer"}, headers=ada)
 
     refused = [
         await http.delete(f"{members}/ada", headers=ada),
@@ -94,6 +96,13 @@ async def test_project_keeps_its_last_maintainer(ui_server: UiServer, headers: H
     assert added_again.json()["problems"] == ["name: sam is already a member, as a submitter; change that role instead"]
     assert (await http.put(f"{members}/vic", json={"role": "maintainer"}, headers=ada)).status_code == 200
     assert (await http.delete(f"{members}/ada", headers=ada)).status_code == 200
+
+
+async def test_disabled_member_is_marked(ui_server: UiServer, headers: Headers) -> None:
+    async with open_store(ui_server.settings.store_url) as store:
+        await store.transact(lambda tx: tx.users.update("vic", is_disabled=True))
+    page = await ui_server.fetch("/members?project=north")
+    assert [row["id"] for row in page.select("#members tbody tr") if "disabled" in row.text] == ["member-user-vic"]
 
 
 async def test_pages_need_no_default_project_and_no_valid_filter(ui_server: UiServer, headers: Headers) -> None:

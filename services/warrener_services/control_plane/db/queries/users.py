@@ -52,12 +52,18 @@ class ApiTokenQueries(BaseQueries):
     """Queries for API tokens. They also return tokens that have expired."""
 
     def create(
-        self, user: str, name: str, *, now: datetime, lifetime: timedelta, limited_to: str | None = None
+        self, user: str, name: str, *, now: datetime, lifetime: timedelta, limited_to: str | None = None, key: str = ""
     ) -> tuple[str, ApiTokenRow]:
-        """Generate a token, and return its secret and its row. This also deletes the user's expired tokens."""
+        """Generate a token, and return its secret and its row.
+
+        This also deletes the user's expired tokens, and the one with the same idempotency key, whose secret got lost.
+        """
+        token_id = hash_token(f"{user} {key}")[:12] if key else secrets.token_hex(6)
         secret = API_TOKEN_PREFIX + secrets.token_hex(24)
-        row = ApiTokenRow(secrets.token_hex(6), hash_token(secret), user, name, limited_to, now, now + lifetime)
-        self._delete(api_tokens, api_tokens.c.user == user, api_tokens.c.expires_at <= now)
+        row = ApiTokenRow(token_id, hash_token(secret), user, name, limited_to, now, now + lifetime)
+        self._delete(
+            api_tokens, api_tokens.c.user == user, (api_tokens.c.expires_at <= now) | (api_tokens.c.id == token_id)
+        )
         self._connection.execute(insert(api_tokens), asdict(row))
         return secret, row
 

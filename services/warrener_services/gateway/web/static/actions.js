@@ -11,6 +11,7 @@
  * - `data-redirect`: the page to open afterwards. `{runs.0.id}` is a value of the response.
  * - `data-reveal`: the ID of a hidden element to show afterwards. Its `data-value`, such as `token`, names the field of
  *   the response that goes into its `code` element and copy button. This shows a secret without storing it anywhere.
+ *   It is hidden again when the element has gone whose ID is its `data-id-prefix` and the response's `id`.
  * - `data-bulk-summary`: for a command on several runs, how the report of its results begins. The page that
  *   `data-redirect` opens shows the report in `#bulk-result`.
  * - `data-each`: the name of a field. One request is sent for each of its values, such as checked boxes.
@@ -39,7 +40,7 @@
  * Forms are read with `getAttribute`, because a field hides the form's property of the same name, such as `dataset`.
  */
 
-import { sendAll } from "./api.js";
+import { sendAll, SESSION_ENDED } from "./api.js";
 import { announce } from "./elements.js";
 import {
   addKey, buildRequests, FieldError, forgetKey, getOption, listFieldErrors, PLACEHOLDER, quoteSegment,
@@ -49,6 +50,7 @@ import {
   showFieldProblems, showItemResults, showResult,
 } from "./form_results.js";
 import { uploadFiles } from "./form_uploads.js";
+import { updateVersion } from "./form_versions.js";
 
 const busyForms = new WeakSet();
 
@@ -119,13 +121,16 @@ async function submit(form, submitter) {
     if (progress) progress.firstChild.textContent = `${count} of ${requests.length} sent.`;
   });
   const [{ state, body, messages: allMessages }] = outcomes;
+  const changes = state === "error" && body ? await updateVersion(form) : [];
   const messages = state === "error" ? showFieldProblems(form, allMessages) : allMessages;
-  if (each) showItemResults(form, requests, outcomes);
+  const isLoggedOut = form.hasAttribute("data-logs-out") && allMessages.includes(SESSION_ENDED);
+  if (changes.length) showResult(form, state, changes[0], messages);
+  else if (each) showItemResults(form, requests, outcomes);
   else if (state === "error" && body?.choices) showChoices(form, body);
   else if (messages.length === 1) showResult(form, state, messages[0]);
   else if (messages.length) showResult(form, state, `The request has ${messages.length} problems:`, messages);
 
-  if (outcomes.every((outcome) => outcome.state === "success")) {
+  if (isLoggedOut || outcomes.every((outcome) => outcome.state === "success")) {
     forgetKey(form);
     if (form.hasAttribute("data-logs-out")) document.dispatchEvent(new Event("warrener:logout"));
     if (redirect) {

@@ -19,15 +19,28 @@ export function isSessionRejected(status, body) {
   return status === 401 || (status === 403 && Boolean(body?.problems?.[0]?.includes("X-CSRF-Token")));
 }
 
-/** Take the CSRF token of the browser's present session, if that is of the page's user. Return whether it is. */
-export async function renewSession() {
+/** Return the present page as the server renders it now. It is empty after a failure. */
+export async function fetchPage() {
   const html = await fetch(location.href, { signal: AbortSignal.timeout(RENEWAL_TIMEOUT_MS) })
     .then((response) => (response.ok ? response.text() : ""))
     .catch(() => "");
-  const fresh = findCsrfElement(new DOMParser().parseFromString(html, "text/html"));
+  return new DOMParser().parseFromString(html, "text/html");
+}
+
+/** Hide what the page shows, apart from the user's own input, while it has no session. */
+export function setLoggedOut(isLoggedOut) {
+  document.documentElement.classList.toggle("is-logged-out", isLoggedOut);
+}
+
+/** Take the CSRF token of the browser's present session, if that is of the page's user. Return whether it is. */
+export async function renewSession() {
+  const fresh = findCsrfElement(await fetchPage());
   const own = findCsrfElement(document);
   const isSameUser = Boolean(fresh?.content) && fresh.dataset.user === own.dataset.user;
-  if (isSameUser) own.content = fresh.content;
+  if (isSameUser) {
+    own.content = fresh.content;
+    setLoggedOut(false);
+  }
   return isSameUser;
 }
 
@@ -46,13 +59,14 @@ async function send(request, isRepeatable, mayRenew = true) {
     text = await response.text();
   } catch {
     const advice = isRepeatable
-      ? "Check your connection, and try again. That cannot start a second run."
+      ? "Check your connection, and try again. That cannot have a second effect."
       : "Check whether the action took effect before you try again.";
     return { state: "error", messages: [`The server did not respond. ${advice}`] };
   }
   const result = await new Response(text).json().catch(() => null);
   if (isSessionRejected(response.status, result)) {
     if (mayRenew && response.status === 403 && (await renewSession())) return send(request, isRepeatable, false);
+    setLoggedOut(true);
     return { state: "error", messages: [SESSION_ENDED] };
   }
   if (!response.ok) {

@@ -50,7 +50,7 @@ document.addEventListener("click", ({ target, shiftKey }) => {
 });
 
 document.addEventListener("warrener:updated", showSelection);
-addEventListener("pageshow", showSelection); // The back button restores checked boxes.
+addEventListener("pageshow", showSelection); // The back button may restore the whole page.
 
 // Filters
 

@@ -142,7 +142,7 @@ export function askForConfirmation(question, submitter) {
   });
 }
 
-/** Show a field of a response in an element, until the user leaves the page. */
+/** Show a field of a response in an element, until the user leaves the page, or the object's row has gone. */
 export function reveal(element, body) {
   const show = (text) => {
     element.querySelector("code").textContent = element.querySelector("[data-copy]").dataset.copy = text;
@@ -151,4 +151,11 @@ export function reveal(element, body) {
   show(body[element.dataset.value]);
   element.querySelector("[data-copy]").focus();
   addEventListener("pagehide", () => show(""), { once: true }); // The back button could restore the page.
+  let wasListed = false;
+  document.addEventListener("warrener:updated", () => {
+    const isListed = Boolean(document.getElementById(element.dataset.idPrefix + body.id));
+    const isRevealed = element.querySelector("code").textContent === body[element.dataset.value];
+    if (wasListed && !isListed && isRevealed) show("");
+    wasListed ||= isListed;
+  });
 }

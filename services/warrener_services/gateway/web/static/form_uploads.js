@@ -4,10 +4,14 @@ import { renewSession, SESSION_ENDED } from "./api.js";
 import { createElement } from "./elements.js";
 import { FieldError, uploadedFiles } from "./form_requests.js";
 import { showResult } from "./form_results.js";
-import { hashFile, uploadFile } from "./uploads.js";
+import { hashFile, UNREADABLE, uploadFile } from "./uploads.js";
 
 const STALL_TIMEOUT_MS = 5_000;
 const DOUBLE_CLICK_MS = 1_000;
+
+/** The digest of each chosen file that has been read. */
+const digests = new WeakMap();
+const askBeforeLeaving = (event) => event.preventDefault();
 
 /** Shows what an upload is doing, and says so when it has made no progress for a while. */
 class Progress {
@@ -51,14 +55,20 @@ class Progress {
   }
 }
 
+/** Return the name that a file has in the run. */
+export function getStoredName(file) {
+  return file.name.normalize().slice(-200).replace(/^[^\p{L}\p{Nd}]|[^\p{L}\p{M}\p{Nd} .+()-]/gu, "_");
+}
+
 /** Upload and describe a file. The server says where to continue, so what it already has is not sent again. */
 async function upload(field, file, progress, signal) {
-  const digest = await hashFile(file, progress.track("Reading", file), signal);
+  const digest = digests.get(file) ?? (await hashFile(file, progress.track("Reading", file), signal));
+  digests.set(file, digest);
+  await file.slice(0, 1).arrayBuffer().catch(() => Promise.reject(new Error(UNREADABLE))); // It fails after an edit.
   const url = new URL(field.dataset.uploadUrl, location.href);
   url.pathname += `/${digest}`;
   await uploadFile(file, digest, url, progress.track("Uploading", file), signal);
-  const name = file.name.slice(-200).replace(/^[^\p{L}\p{Nd}]|[^\p{L}\p{M}\p{Nd} .+()-]/gu, "_");
-  return { name, digest, size_bytes: file.size };
+  return { name: getStoredName(file), digest, size_bytes: file.size };
 }
 
 /**
@@ -75,6 +85,7 @@ export async function uploadFiles(form) {
   const locked = form.querySelectorAll(":is(input, select, textarea):enabled");
   const errors = [];
   for (const field of locked) field.disabled = true;
+  addEventListener("beforeunload", askBeforeLeaving);
   try {
     await renewSession(); // The user may have logged in again in another tab.
     for (const field of chosen) {
@@ -93,6 +104,7 @@ export async function uploadFiles(form) {
     return errors;
   } finally {
     progress.end();
+    removeEventListener("beforeunload", askBeforeLeaving);
     for (const field of locked) field.disabled = false;
   }
 }

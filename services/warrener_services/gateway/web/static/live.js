@@ -11,6 +11,7 @@
  * six connections to a host.
  */
 
+import { setLoggedOut } from "./api.js";
 import { createElement } from "./elements.js";
 import { morph, preserveView } from "./morph.js";
 import { formatTime } from "./times.js";
@@ -300,6 +301,7 @@ async function poll(signal) {
     const response = await fetch(getLiveUrl(), { signal: AbortSignal.any([signal, timeout]) });
     if (response.status === 401) {
       setState("unauthenticated");
+      setLoggedOut(true);
       connection.abort(); // The next attempt is made when the user comes back to this tab.
     }
     if (response.ok) update = await response.json();

@@ -10,6 +10,10 @@ const otherTabs = new BroadcastChannel(`warrener-login ${form.action}`);
 
 function openNextPage() {
   location.replace(form.dataset.next);
+  // If that is a download, this page stays.
+  progress.textContent = "You are logged in.";
+  form.hidden = true;
+  document.getElementById("login-done").hidden = false;
 }
 
 /** Show the instructions and the form, below the reason why the login has failed if there is one. */

@@ -12,6 +12,7 @@ const BLOCK_BYTES = 64;
 const RETRY_DELAY_MS = 2000;
 const MAX_TRIES_WITHOUT_PROGRESS = 60;
 const SILENCE_TIMEOUT_MS = 120_000;
+export const UNREADABLE = "the file has changed or cannot be read; choose it again";
 const INTERRUPTED = "The server cannot be reached, so this request was not sent. Try again to continue the upload.";
 
 function listPrimes(count) {
@@ -72,7 +73,7 @@ export async function hashFile(file, onProgress, signal) {
     file
       .slice(start, end)
       .arrayBuffer()
-      .catch(() => Promise.reject(new Error("the file has changed or cannot be read; choose it again")));
+      .catch(() => Promise.reject(new Error(UNREADABLE)));
   const state = INITIAL_STATE.slice();
   const restBytes = file.size % BLOCK_BYTES;
   const restStart = file.size - restBytes;
