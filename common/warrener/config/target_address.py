@@ -17,7 +17,7 @@ TARGET_FORMS = (
     "or kubernetes, or kubernetes://CONTEXT/NAMESPACE"
 )
 BATCH_SYSTEMS_GROUP = "warrener.batch_systems"
-_BUILT_IN_BATCH_SYSTEMS = ("slurm", "sge", "htcondor")
+BUILT_IN_BATCH_SYSTEMS = ("slurm", "sge", "htcondor")
 _PATTERN = re.compile(
     r"(?P<type>[a-z][a-z0-9+.-]*)"
     r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.+-]*|\[[0-9A-Fa-f:]+\])?"
@@ -69,8 +69,8 @@ class TargetAddress(NamedTuple):
 
 def is_batch_system(name: str) -> bool:
     """Return whether a batch system with this name is installed. Only an unusual name needs a search for plug-ins."""
-    if name in (LOCAL_TYPE, "ssh", "kubernetes", *_BUILT_IN_BATCH_SYSTEMS):
-        return name in _BUILT_IN_BATCH_SYSTEMS
+    if name in (LOCAL_TYPE, "ssh", "kubernetes", *BUILT_IN_BATCH_SYSTEMS):
+        return name in BUILT_IN_BATCH_SYSTEMS
     from warrener.plugins import list_entry_points
 
     return any((found.group, found.name) == (BATCH_SYSTEMS_GROUP, name) for found in list_entry_points())

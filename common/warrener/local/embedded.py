@@ -19,7 +19,7 @@ from warrener.client.local_server import LocalServerSession, is_gateway_configur
 from warrener.client.remote.locations import ServerLocation, find_location
 from warrener.config.config_file import Configuration, load_configuration
 from warrener.config.state_directory import SERVER_LOG, STATE_DIR_NAME
-from warrener.config.target_address import LOCAL_TYPE, describe_target
+from warrener.config.target_address import BUILT_IN_BATCH_SYSTEMS, LOCAL_TYPE, describe_target
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.fs.python_projects import find_project_root, is_snakefile
 
@@ -189,6 +189,11 @@ def _connect_through_agent(
         raise InvalidSettingsError(
             f"with --on {location.host}, the server is already on that host, so use "
             f"--target {target.batch_system or 'slurm'}, or --target local to run the jobs on the host itself"
+        )
+    if location.host and target.batch_system not in ("", *BUILT_IN_BATCH_SYSTEMS):
+        raise InvalidSettingsError(
+            f"--on does not install the plug-in for {target.batch_system} on {location.host}; use "
+            f"--target {target.batch_system}+ssh://{target.host or location.host} without --on"
         )
     if settings.batch_options and target.is_local:
         raise InvalidSettingsError("--batch-options needs --target slurm, sge or htcondor")

@@ -106,6 +106,8 @@ _STATE_NAMES = frozenset({".warrener"})
 """The only thing that is left out of a directory that a job gets, because it has keys and the jobs' own directories."""
 _IGNORED_NAMES = _STATE_NAMES | {".git", "__pycache__"}
 """Directories that change by themselves. Mentioning one in a command does not make it an input."""
+_SNAKEFILE_STATE = "/.snakemake/warrener/"
+"""Has the wrapper that the job of a rule starts, which is deleted after each run."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".pl", ".jl", ".awk", *R_SUFFIXES)
 _VALUES_DIR = ".values"
@@ -854,7 +856,8 @@ class InputResolver:
             if not (word.is_fragment or name == "/" or "\0" in name or name.startswith(_VIRTUAL_DIRECTORIES)):
                 self._named.append(f"~/{in_home[1]}" if in_home else name)  # The job's host expands it.
             return []
-        if not "".join(parts).strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
+        is_ignored = _IGNORED_NAMES & {*parts} or _SNAKEFILE_STATE in f"/{name}"
+        if not "".join(parts).strip("*.") or ".." in parts or "\0" in name or is_ignored:
             return []
         if name in self._found and self._found[name].kind == "file":
             return [self._found[name]]

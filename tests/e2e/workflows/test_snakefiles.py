@@ -164,6 +164,23 @@ def test_cancelled_run_leaves_no_lock_and_its_rerun_completes(tmp_path) -> None:
     assert list_leftovers(tmp_path) == []
 
 
+def test_rerun_after_a_failure_keeps_the_finished_rules_without_asking(tmp_path) -> None:
+    rules = """
+        rule b:
+            input: "a"
+            output: "b"
+            shell: "test -e repaired; cp a b"
+        rule a:
+            output: "a"
+            shell: "echo start >> starts; echo 1 > a"
+    """
+    terminal = create_project(tmp_path, rules)
+    assert terminal.run("run", "Snakefile").returncode == 1
+    (tmp_path / "repaired").touch()
+    terminal.check_output("rerun", "last", "--watch")
+    assert [(tmp_path / name).read_text() for name in ("b", "starts")] == ["1\n", "start\n"]
+
+
 def test_cancellation_during_a_local_rule_leaves_no_lock(tmp_path) -> None:
     terminal = create_project(tmp_path, dedent(BLOCKING) + "localrules: slow\n")
     with start_blocked(terminal) as command:

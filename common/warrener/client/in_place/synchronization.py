@@ -110,7 +110,9 @@ class Synchronization:
         if credentials := find_credentials(project, sent):
             declared = {*list_declared()}
             reject_credentials(project, {name: found for name, found in credentials.items() if name not in declared})
-        for notice in describe_left_out(left_out):
+        # What has come from the host, such as a directory of results, is there already.
+        received = {path for name in others for path in (name, *iter_parents(name))}
+        for notice in describe_left_out({name: left_out[name] for name in left_out.keys() - received}):
             self._notify(notice)
         if self._plan.kept:
             self._notify(
