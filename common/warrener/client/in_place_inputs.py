@@ -46,16 +46,20 @@ class WorkflowInputs:
         self._is_snakefile = bool(workflow.function and workflow.function.__module__.startswith("warrener."))
 
     def list_declared(self) -> list[str]:
-        """Return the paths that `inputs` names itself, and not by a directory or a pattern."""
+        """Return the paths that `inputs` names itself, and not by a directory or a pattern.
+
+        A rule's path counts only if Snakemake has planned a job that reads it, because the rule may never run.
+        """
         declared = list_declared_files(self._workflow.definition, self._param_sets, self._modules)
-        return self._locate([*declared, *self._rule_paths["input"]])
+        read_by_rules = {*self._locate(self._rule_paths["input"])}.intersection(self._locate(self._plan[0]))
+        return [*self._locate(declared), *read_by_rules]
 
     def list_all(self) -> list[str]:
         """Return the files and directories that the runs are known to read, and do not produce."""
         entries = [entry for params in self._param_sets for entry in list_sources(self._workflow.definition, params)]
         entries += list_call_sources(self._modules, str(self._directory))
         paths = [entry.path for entry in entries if entry.kind != "directory"]
-        planned, is_complete = self._ask_snakemake() if self._is_snakefile else ([], False)
+        planned, is_complete = self._plan
         if not is_complete:
             outputs = PathPatterns(self._rule_paths["output"])
             patterns = (text for text in self._rule_paths["input"] if text.strip("*/.") and text[0] != "/")
@@ -81,8 +85,11 @@ class WorkflowInputs:
                 found["output" if key == "output" else "input"].update(map(posixpath.normpath, texts))
         return found
 
-    def _ask_snakemake(self) -> tuple[list[str], bool]:
-        """Return the sources in the plan of this machine's Snakemake, and whether the run can have no others."""
+    @cached_property
+    def _plan(self) -> tuple[list[str], bool]:
+        """The sources in the plan of this machine's Snakemake, and whether the run can have no others."""
+        if not self._is_snakefile:
+            return [], False
         from warrener.client.local_snakemake import run_local_snakemake
         from warrener.sdk.snakefile.snakemake_command import DRY_RUN_OPTION, SnakemakeCommand
 

@@ -313,9 +313,10 @@ class WorkerSettings(CommonSettings):
 
     @field_validator("batch_options")
     @classmethod
-    def _validate_batch_options(cls, text: str) -> str:
+    def _validate_batch_options(cls, text: str, info: ValidationInfo) -> str:
         args = shlex.split(text)  # This raises a descriptive ValueError if the quoting is invalid.
-        if args and not args[0].startswith("-"):
+        takes_assignments = not info.data.get("target", "").startswith(("slurm", "sge"))  # HTCondor does.
+        if args and not args[0].startswith("-") and not (takes_assignments and "=" in args[0]):
             raise ValueError(
                 f"{args[0]!r} is not an option; write options as on a command line, such as --partition=long"
             )

@@ -122,7 +122,9 @@ def test_job_that_no_node_can_run_is_explained(site):
 
 def test_pilot_runs_all_tasks_over_ssh(site):
     (site.directory / "go").touch()
-    output = site.run("run", "w.yaml", "--target", f"{site.name}+ssh://HPC", "--pilots", "max=1,cpus=2")
+    options = {"sge": "-A chemistry", "htcondor": "accounting_group=chemistry"}[site.name]
+    target = ("--target", f"{site.name}+ssh://HPC", f"--batch-options={options}")
+    output = site.run("run", "w.yaml", *target, "--pilots", "max=1,cpus=2")
     assert "Pilots: 1 batch job, 4 tasks" in output
     assert (site.directory / "results/sum.txt").read_text() == "0\n1\n2\n"
 

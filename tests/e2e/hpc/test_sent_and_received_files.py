@@ -82,6 +82,14 @@ def test_failed_snakefile_gets_its_inputs_and_delivers_its_finished_results_and_
     assert project.read_lines("logs/bad.log") == ["tried"]
 
 
+def test_rule_that_does_not_run_sends_no_credentials(project: Project) -> None:
+    write(project, ".gitignore", ".env\n")
+    write(project, ".env", "KEY=1")
+    write(project, "Snakefile", "rule all:\n    shell: 'true'\nrule unused:\n    input: '.env'\n")
+    assert ".env may hold credentials" in project.run("warrener", "run", "Snakefile", "--on", "HPC", exit_code=2)
+    assert [*project.remote_home.glob("warrener-projects/*/.env")] == []
+
+
 def test_result_from_the_host_makes_no_backup_of_what_the_local_store_has(project: Project) -> None:
     task = {"outputs": "parts/", "shell": "mkdir -p parts; echo {{ params.name }} >parts/{{ params.name }}"}
     project.write("w.yaml", params={"name": "a"}, tasks={"split": task}, publish=["parts/"])

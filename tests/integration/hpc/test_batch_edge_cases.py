@@ -277,6 +277,16 @@ async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slu
         assert (await wait_for_end(later, await start_job(later, job("true"), ref=ref))).exit_code == 0
 
 
+async def test_submission_that_never_gives_an_id_is_postponed_with_its_output(slurm, make_target, job) -> None:
+    usage = HostCommandResult(0, stdout="Usage: sbatch")
+    target = make_target(
+        runner=InterceptingRunner(slurm.env, lambda query: usage if query.argv[0] == "sbatch" else None)
+    )
+    postponed = await target.start(refs(1)[0], job("true"), metadata="note")
+    assert isinstance(postponed, JobPostponed)
+    assert "Usage: sbatch" in postponed.reason
+
+
 async def test_started_job_confirms_its_batch_immediately(make_target, job, tmp_path) -> None:
     first = make_target()
     await wait_for_end(first, await start_job(first, job("true")))

@@ -70,13 +70,19 @@ def test_explicit_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch
         ("TARGET", "ssh://ada:password@hpc/scratch"),
         ("TARGET", "ssh://hpc:99999/scratch"),
         ("TARGET", "ssh://-oProxyCommand/jobs"),
-        ("BATCH_OPTIONS", "partition=long"),
+        ("BATCH_OPTIONS", "long"),
     ],
 )
 def test_invalid_value_error_names_variable(monkeypatch: pytest.MonkeyPatch, variable: str, value: str) -> None:
     monkeypatch.setenv(f"WARRENER_{variable}", value)
     with pytest.raises(InvalidSettingsError, match=rf"^WARRENER_{variable}:? "):
         Settings.read()
+
+
+def test_batch_options_are_assignments_only_where_the_system_takes_them() -> None:
+    assert Settings.read(target="htcondor", batch_options="accounting_group=lab").batch_options
+    with pytest.raises(InvalidSettingsError, match="is not an option"):
+        Settings.read(target="slurm", batch_options="partition=long")
 
 
 def test_all_invalid_settings_are_reported_together(monkeypatch: pytest.MonkeyPatch) -> None:

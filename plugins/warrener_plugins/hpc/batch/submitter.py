@@ -41,6 +41,7 @@ from warrener_plugins.hpc.batch.system import BatchSystem
 log = structlog.get_logger(__name__)
 
 _REQUIRED_CLEAN_POLLS = 2
+_MAX_RESUBMISSIONS = 1
 _MAX_BACKOFF_S = 300.0
 _MAX_SEPARATE_NAMES = 10
 """An array has only one job name. Up to this many waiting tasks get their own arrays; more share one, for speed."""
@@ -259,10 +260,17 @@ class JobArraySubmitter:
         result: SubmitResult = BatchSubmitUnconfirmed("the worker exited during the submission")
         if not unconfirmed:
             result = await self._run_submit_command(stored.batch)
+        resubmissions = 0
         while isinstance(result, BatchSubmitUnconfirmed):
             log.warning("batch submission is unconfirmed, searching for the batch", batch=name, reason=result.reason)
             found = await self._find_submitted(stored.batch)
-            result = await self._run_submit_command(stored.batch) if found is None else found
+            if found is not None:
+                result = found
+            elif resubmissions == _MAX_RESUBMISSIONS:  # Its tasks now show the reason, and can be cancelled.
+                result = BatchSubmitDeferred(result.reason)
+            else:
+                resubmissions += 1
+                result = await self._run_submit_command(stored.batch)
         if not isinstance(result, BatchSubmitAccepted):
             await asyncio.to_thread(self._store.remove, name)
             return result
