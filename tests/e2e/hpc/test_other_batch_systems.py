@@ -152,14 +152,14 @@ def test_no_job_is_lost_or_repeated_by_faults(site, over_ssh):
         wait_until_sync(lambda: submitted.exists() or "second" in site.list_started(), timeout_s=400)
         strike()
         submitted.unlink(missing_ok=True)
-        site.run("status", "last")
+        site.run("resume", "last")
     for _ in range(4):
         strike()
-        site.run("status", "last")
+        site.run("resume", "last")
     site.server.kill_controller()
     for _ in range(3):
         strike()
-        site.run("status", "last")
+        site.run("resume", "last")
     site.server.start()
     (site.directory / "go").touch()
     site.run("status", "last", "--watch")
