@@ -101,6 +101,10 @@ def test_ising_sweep_equals_bash_and_reruns_only_what_a_change_concerns(tmp_path
         subprocess.run(["bash", "-euo", "pipefail", "-c", ISING_IN_BASH], cwd=example.directory, check=True)
         assert (example.directory / "results/magnetization.png").read_bytes().startswith(PNG_SIGNATURE)
 
+        example.run("warrener run ising.yaml -p seeds=4")
+        assert {name[-2:] for name in list_executed(example) if name.startswith("simulate")} == {"3]"}
+        example.terminal.check_output("run", "ising.yaml")
+
         with (example.directory / "conditions.csv").open("a") as sheet:
             sheet.write("frozen,1,8\n")
         example.terminal.check_output("run", "ising.yaml")
@@ -110,9 +114,6 @@ def test_ising_sweep_equals_bash_and_reruns_only_what_a_change_concerns(tmp_path
         deck.write_text(deck.read_text().replace("{{ size | int }}", "{{ [size | int, 16] | max }}"))
         example.terminal.check_output("run", "ising.yaml")
         assert list_executed(example) == {*(f"simulate[frozen,{seed}]" for seed in range(3)), "mean[frozen]", "plot"}
-
-        example.terminal.check_output("run", "ising.yaml", "-p", "seeds=4")
-        assert {name[-2:] for name in list_executed(example) if name.startswith("simulate")} == {"3]"}
 
 
 # ── sequence-portal ─────────────────────────────────────────────────────────────────────────────────────────────

@@ -147,19 +147,20 @@ def test_no_job_is_lost_or_repeated_by_faults(site, over_ssh):
             site.sshd.drop_connections()
             site.sshd.start()
 
-    site.run("run", "w.yaml", "--target", f"{site.name}+ssh://HPC" if over_ssh else site.name, "--detach")
+    command = ("run", "w.yaml", "--target", f"{site.name}+ssh://HPC" if over_ssh else site.name)
+    site.run(*command, "--detach")
     while "second" not in site.list_started():
         wait_until_sync(lambda: submitted.exists() or "second" in site.list_started(), timeout_s=400)
         strike()
         submitted.unlink(missing_ok=True)
-        site.run("resume", "last")
+        site.run(*command, "--detach")
     for _ in range(4):
         strike()
-        site.run("resume", "last")
+        site.run(*command, "--detach")
     site.server.kill_controller()
     for _ in range(3):
         strike()
-        site.run("resume", "last")
+        site.run(*command, "--detach")
     site.server.start()
     (site.directory / "go").touch()
     site.run("status", "last", "--watch")

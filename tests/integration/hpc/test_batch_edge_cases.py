@@ -259,7 +259,7 @@ async def test_batch_is_removed_when_worker_restarts_between_cleanups(make_targe
 
 async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, make_target, job, tmp_path) -> None:
     loses = InterceptingRunner(slurm.env, lambda query: HostCommandResult(None) if query.argv[0] == "sbatch" else None)
-    first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
+    first = make_target(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5, confirm_poll_s=3600), runner=loses)
     starting = [asyncio.create_task(start_job(first, job("true"), ref=ref)) for ref in refs(2)]
     await wait_until(lambda: batches(tmp_path))
     for item in starting:
