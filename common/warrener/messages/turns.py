@@ -87,6 +87,8 @@ class NewCall(MessageModel):
     summary: _Text
     variables: dict[_Text, _Text] = Field(default={}, max_length=100)
     """A short digest of each changed variable that it reads, so that a replay can name those which differ."""
+    iteration: _Text = ""
+    """The label of the iteration of a loop in which the function has made it, which is its row in the grid."""
     task: dict[str, Json] | None = None
     """Its fields, as in a workflow file."""
     problem: _Text = ""

@@ -126,6 +126,7 @@ class CallState:
     """If it only repeats the work of an earlier run, the state in which that has ended. The scheduler sets this."""
     is_cleanup: bool = False
     changed_input: str = ""
+    iteration: str = ""
 
 
 @dataclass(frozen=True, slots=True)

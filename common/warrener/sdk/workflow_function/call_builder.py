@@ -171,6 +171,8 @@ class CallBuilder:
         described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
         if variables := get_changed_variables(call):
             described["variables"] = variables
+        if call.iteration:
+            described["iteration"] = call.iteration
         if call.is_cleanup:
             described["is_cleanup"] = True
         if call.is_cancelled or not call.fields:  # The scheduler ends it at once.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from warrener.sdk.futures import CancelledError, Request
 from warrener.sdk.workflow_function.call_values import Source
+from warrener.sdk.workflow_function.loop_iterations import Iteration
 from warrener.sdk.workflow_function.path_names import PathName
 from warrener.sdk.workflow_function.task_fields import FieldBuilder, has_pattern
 
@@ -72,6 +73,8 @@ class WorkflowCoroutine:
         self.is_async = False
         self.prefix = parent.prefix if parent else ""
         self.defaults = parent.defaults if parent else {}
+        self.iteration: Iteration | None = None
+        """The iteration of a loop in which another workflow has called this one."""
         self.follows_new_work: bool = parent is not None and parent.follows_new_work
         """Whether it has waited for a call that has really run. No later call can then take an earlier run's result."""
         self.awaited = parent.awaited if parent else 0
@@ -99,6 +102,7 @@ class Call:
         needs: The calls that must succeed before it starts.
         sources: Those whose files it gets.
         outputs: The paths of its declared outputs, in their shape.
+        iteration: The label of the iteration of a loop in which it was made, if any.
         conflict: Why they cannot be used any more.
         originals: The arguments of a task that its caller may still use.
         variables: The values of the variables that it can read, by their names.
@@ -114,6 +118,7 @@ class Call:
         self.group = ""
         self.signature = ""
         self.summary = ""
+        self.iteration = ""
         self.location = ""
         self.fields: dict[str, Any] = {}
         self.arguments: dict[str, Any] = {}

@@ -67,6 +67,7 @@ from warrener.sdk.workflow_function.coroutines import CoroutineScheduler
 from warrener.sdk.workflow_function.fingerprints import Fingerprints
 from warrener.sdk.workflow_function.history import History
 from warrener.sdk.workflow_function.host import Host
+from warrener.sdk.workflow_function.loop_iterations import LoopIterations
 from warrener.sdk.workflow_function.outdated_originals import OutdatedOriginals
 from warrener.sdk.workflow_function.task_fields import apply_defaults, expand_patterns, map_leaves, to_json
 
@@ -154,6 +155,7 @@ class Driver:
         )
         self._files = CallFiles(host)
         self._cleanups = CleanupCalls(Driver._execute.__code__)
+        self._iterations = LoopIterations(Driver._execute.__code__)
         self._originals = OutdatedOriginals(
             lambda message: host.abort(f"{host.locate_caller() or self._main.location}: {message}")
         )
@@ -323,13 +325,18 @@ class Driver:
         call.group = group
         call.window = window
         call.location = self._host.locate_caller()
+        is_item = group or "[" in me.prefix or "item" in request.options  # Its key already names its sample.
+        iteration = None if is_item else me.iteration or self._iterations.find_current()
         if call.kind == "workflow":
             call.coroutine = WorkflowCoroutine(me)
+            call.coroutine.iteration = iteration
             call.signature = name
             call.coroutine.prefix = f"{name}."
             call.coroutine.defaults = apply_defaults(me.defaults, request.subject.settings.get("defaults") or {})
         else:
             self._builder.prepare(call)
+            if iteration is not None and call.kind != "wait":
+                call.iteration = self._iterations.get_label(iteration, call.summary)
         self._cleanups.classify(call)
         self._calls[name] = call
         self._lifecycle.add(call)

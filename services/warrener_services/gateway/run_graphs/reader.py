@@ -20,13 +20,12 @@ from warrener.formats.validation_messages import suggest_name
 from warrener.messages.usage_and_progress import ResourceUsage, parse_usage
 from warrener.model.ids import RunId, TaskRef
 from warrener_services.control_plane.db.base import Store, Transaction
-from warrener_services.control_plane.db.rows.run_graphs import get_revision
+from warrener_services.control_plane.db.rows.run_graphs import ItemColumns, get_revision
 from warrener_services.control_plane.db.rows.runs import RunRow
 from warrener_services.control_plane.db.rows.tasks import GroupMembers
 from warrener_services.control_plane.rules.task_groups import NO_GROUP, TaskGroup, TaskGrouping, group_tasks
 from warrener_services.gateway.run_graphs.graph import build_graph_view
 from warrener_services.gateway.run_graphs.snapshots import (
-    BlockItems,
     RunSnapshot,
     build_members,
     iter_blocks,
@@ -133,8 +132,8 @@ class RunGraphReader:
         maps = await self._store.read(lambda tx: tx.graphs.list_maps(run.id))
         return GroupMembers(build_members(grouping, maps), names.index(name))
 
-    async def list_items(self, run: RunRow) -> list[BlockItems]:
-        """Return the items of all maps of a run, in the order of their numbers."""
+    async def list_items(self, run: RunRow) -> list[ItemColumns]:
+        """Return the items of a run's maps and the calls in its loops, in the order of their numbers."""
         async with self._open(run) as cached:
             snapshot = await self._refresh(run, cached, with_items=True)
         return [block.items for block in snapshot.blocks.values() if block.items is not None]

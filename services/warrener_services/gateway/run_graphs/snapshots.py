@@ -7,7 +7,6 @@ lets the event loop serve other requests in between, on PostgreSQL.
 
 from __future__ import annotations
 
-import re
 import sys
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -37,24 +36,13 @@ class BlockTimes:
 
 
 @dataclass(frozen=True, slots=True)
-class BlockItems:
-    """The tasks of one block, sorted by number, and the *sample* of each: `A` for `align[A]` or `align[A,1]`.
-
-    A task that is no item has the sample `call 1`, or `call 3` for `fit-3`.
-    """
-
-    columns: ItemColumns
-    samples: Sequence[str]
-
-
-@dataclass(frozen=True, slots=True)
 class TaskBlock:
     """What is known about one block of task numbers. Its `times` and `items` are read when they are first needed."""
 
     members: bytes
     counts: Sequence[GroupStateCount]
     times: BlockTimes | None = None
-    items: BlockItems | None = None
+    items: ItemColumns | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,21 +140,15 @@ def refresh_snapshot(
     return old if new == old else new
 
 
-def _build_block_items(items: ItemColumns) -> BlockItems:
-    """Sort the items and find their samples. Equal texts are shared, because the result stays in memory."""
-    order = sorted(range(len(items.numbers)), key=items.numbers.__getitem__)
-    map_numbers, numbers, names, states, attempts = ItemColumns._make(
+def _build_block_items(items: ItemColumns) -> ItemColumns:
+    """Sort the tasks that have a sample. Equal texts are shared, because the result stays in memory."""
+    order = sorted(compress(range(len(items.numbers)), items.samples), key=items.numbers.__getitem__)
+    map_numbers, numbers, names, states, attempts, samples = ItemColumns._make(
         [column[row] for row in order] for column in items
     )
     states = [*map(sys.intern, states)]
-    columns = ItemColumns(array("i", map_numbers), array("i", numbers), names, states, array("i", attempts))
-    return BlockItems(columns, [sys.intern(_get_sample(name)) for name in names])
-
-
-def _get_sample(name: str) -> str:
-    if "[" in name:
-        return name.partition("[")[2].partition("]")[0].partition(",")[0]
-    return "call " + (".".join(re.findall(r"-(\d+)(?=$|\.)", name)) or "1")
+    samples = [*map(sys.intern, samples)]
+    return ItemColumns(array("i", map_numbers), array("i", numbers), names, states, array("i", attempts), samples)
 
 
 def _build_block_times(attempts: AttemptColumns, members: bytes, numbers: range) -> BlockTimes:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from itertools import chain, compress
 from typing import NamedTuple
 
+from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import RunView
 from warrener.model.task_kinds import get_function_name, get_map_name
 from warrener.model.task_states import TaskState
@@ -18,7 +19,6 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_listed_run_views, find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
 from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE
-from warrener_services.gateway.run_graphs.snapshots import BlockItems
 from warrener_services.gateway.web.formatting import FAILED_STATES
 from warrener_services.gateway.web.internal_tasks import hide_in_graph
 
@@ -77,14 +77,17 @@ class Grid:
         self.has_reused = any(cell.reused for row in rows for cell in row.cells.values())
 
 
-async def load_sample_grid(
-    gateway: GatewayContext, run: RunView, search: str, offset: int, *, has_function: bool = False
-) -> tuple[Grid, int]:
+def may_have_samples(graph: RunGraphView, *, has_function: bool) -> bool:
+    """Return whether a run has items, or a workflow function that has called something more than once."""
+    if any(group.has_items for group in graph.groups):
+        return True
+    return has_function and any(not one.task or one.task != get_function_name(one.task) for one in graph.groups)
+
+
+async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, offset: int) -> tuple[Grid, int]:
     """Return a page of the samples whose names contain `search`, failed ones first, and the number of all of them."""
     stored = await gateway.read(lambda tx: find_run(tx, run.id))
-    blocks = await asyncio.to_thread(
-        _drop_single_tasks, await gateway.graphs.list_items(stored), has_loops=has_function
-    )
+    blocks = await gateway.graphs.list_items(stored)
     samples = await asyncio.to_thread(_sort_samples, blocks, search)
     rows = {sample: Row(run, sample) for sample in samples[offset : offset + SAMPLES_PER_PAGE]}
     cells = await asyncio.to_thread(_group_items, blocks, rows)
@@ -92,8 +95,8 @@ async def load_sample_grid(
     for (sample, step), items in cells.items():
         cell = rows[sample].cells[step] = Cell(Counter(item.state for item in items))
         cell.reused = sum(item.is_reused for item in items)
-        name = items[0].name
-        cell.prefix = name[: name.index("[") + len(sample) + 2] if "[" in name else step  # Such as `align[A,`.
+        start, key, rest = items[0].name.partition(f"[{sample}")
+        cell.prefix = start + key + rest[:1] if key else step  # Such as `align[A,`.
         if failed := next((item for item in items if item.state in FAILED_STATES), None):
             cell.task = failed.name
             first_failures.setdefault(sample, failed.n)
@@ -105,43 +108,27 @@ async def load_sample_grid(
     return Grid([*rows.values()], [step for _, step in cells]), len(samples)
 
 
-def _drop_single_tasks(blocks: Sequence[BlockItems], *, has_loops: bool) -> list[BlockItems]:
-    """Keep the items of maps and, if a workflow function may have loops, the calls of what it has called repeatedly."""
-    singles = (name for block in blocks for name in block.columns.names if "[" not in name) if has_loops else ()
-    repeated = {function for function, count in Counter(map(get_function_name, singles)).items() if count > 1}
-    kept = []
-    for block in blocks:
-        wanted = ["[" in name or get_function_name(name) in repeated for name in block.columns.names]
-        if not all(wanted):
-            columns = ItemColumns._make([*compress(column, wanted)] for column in block.columns)
-            kept.append(BlockItems(columns, [*compress(block.samples, wanted)]))
-        else:
-            kept.append(block)
-    return kept
-
-
-def _sort_samples(blocks: Sequence[BlockItems], search: str) -> list[str]:
+def _sort_samples(blocks: Sequence[ItemColumns], search: str) -> list[str]:
     """Return the samples that contain `search`: failed ones, blocked ones, those that have run, and the others."""
     samples = dict.fromkeys(chain.from_iterable(block.samples for block in blocks), 3)
     if any(map(_has_reused, blocks)):  # Otherwise, rows would move whenever a task starts.
         for block in blocks:
-            samples |= dict.fromkeys(compress(block.samples, block.columns.attempts), 2)
+            samples |= dict.fromkeys(compress(block.samples, block.attempts), 2)
     for rank, states in ((1, {TaskState.UPSTREAM_FAILED}), (0, {*FAILED_STATES})):
         for block in blocks:
-            samples |= dict.fromkeys(compress(block.samples, map(states.__contains__, block.columns.states)), rank)
+            samples |= dict.fromkeys(compress(block.samples, map(states.__contains__, block.states)), rank)
     search = search.casefold()
     return sorted((sample for sample in samples if search in sample.casefold()), key=samples.__getitem__)
 
 
-def _has_reused(block: BlockItems) -> bool:
-    return (TaskState.SUCCEEDED, 0) in zip(block.columns.states, block.columns.attempts, strict=True)
+def _has_reused(block: ItemColumns) -> bool:
+    return (TaskState.SUCCEEDED, 0) in zip(block.states, block.attempts, strict=True)
 
 
-def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict[tuple[str, str], list[_Item]]:
+def _group_items(blocks: Sequence[ItemColumns], samples: Collection[str]) -> dict[tuple[str, str], list[_Item]]:
     """Return the items of some samples by sample and step, in the order of the maps."""
     found = chain.from_iterable(
-        compress(zip(*block.columns, block.samples, strict=True), map(samples.__contains__, block.samples))
-        for block in blocks
+        compress(zip(*block, strict=True), map(samples.__contains__, block.samples)) for block in blocks
     )
     cells = defaultdict[tuple[str, str], list[_Item]](list)
     for _, n, name, state, attempt, sample in sorted(found):

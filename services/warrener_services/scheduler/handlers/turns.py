@@ -106,6 +106,7 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
                     call.lost_file,
                     is_cleanup=call.is_cleanup,
                     changed_input=call.changed_input,
+                    iteration=call.iteration,
                 )
                 tick.update_wait_state(row, call=state)
                 n = row.n

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.page_scenarios import get_link, list_texts, wait_for_run
+from tests.support.page_scenarios import get_link, get_text, list_texts, wait_for_run
 from tests.support.web_ui import UiServer
 
 pytestmark = pytest.mark.slow
@@ -30,6 +30,40 @@ def flow():
     for n in range(3):
         score(n)
     score.map([7, 8])
+"""
+SKIPPING_LOOP = """
+from warrener import task, workflow
+
+@task
+def trim(sample):
+    return 1
+
+@task
+def align(sample):
+    return 2
+
+@task
+def count(sample):
+    return 3
+
+@workflow
+def finish(sample):
+    count(sample)
+
+@workflow
+def flow():
+    for sample in ["A", "B", "C"]:
+        if sample == "B":
+            trim(sample)
+        else:
+            align(f"{sample}.fq")
+    count([count.submit(sample) for sample in ["C"]])
+    for sample in ["B"]:
+        finish(sample)
+    for row in [{"id": 1}, {"id": 2}]:
+        (trim if row["id"] == 1 else align)(row)
+    for phrase in ["never passed on"]:
+        count(len(phrase))
 """
 ERRORS = [
     "[E::hts_open_format] Failed to open file",
@@ -67,10 +101,32 @@ async def test_calls_in_a_loop_have_rows_and_their_values_are_shown(ui_server: U
     grid = await ui_server.fetch(f"/runs/{run}?view=grid")
     results = await ui_server.fetch(f"/runs/{run}?view=results")
 
-    assert list_texts(grid, ".grid tbody th")[:3] == ["call 1", "call 2", "call 3"]
+    assert list_texts(grid, ".grid tbody th")[:3] == ["n=0", "n=1", "n=2"]
     assert "load" not in list_texts(grid, ".grid thead .step")
     assert {"IL6", "12345678901", "123456789.25", "***"} <= {*list_texts(results, "td.result")}
     assert "10 more columns are not shown." in list_texts(results, ".pager")
+
+
+async def test_grid_has_a_row_for_each_iteration_of_a_loop_that_skips_calls(
+    ui_server: UiServer, tmp_path: Path
+) -> None:
+    (tmp_path / "flow.py").write_text(SKIPPING_LOOP)
+    run = await run_to_end(ui_server, f"{tmp_path}/flow.py:flow")
+
+    grid = await ui_server.fetch(get_link(await ui_server.fetch(f"/runs/{run}"), "#run-tabs a[href$='view=grid']"))
+
+    rows = {
+        get_text(row, "th"): [str(cell["href"]).rpartition("/")[2] for cell in row.select(".step a")]
+        for row in grid.select(".grid tbody tr")
+    }
+    assert rows == {
+        "A": ["align"],
+        "B": ["trim", "finish.count"],
+        "C": ["align-2", "count"],
+        "iteration 1": ["trim-2"],
+        "iteration 2": ["align-3"],
+        "iteration 3": ["count-3"],
+    }
 
 
 async def test_log_jumps_to_its_end_and_knows_the_errors_of_common_tools(ui_server: UiServer) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import cache
 from typing import Any
@@ -44,6 +45,7 @@ from warrener.model.task_kinds import TaskKind
 from warrener.model.task_states import TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.task_policy import parse_policy
+from warrener.scheduling.wait_state import parse_wait_state
 from warrener_services.control_plane.db.queries.base import AnySelect, BaseQueries
 from warrener_services.control_plane.db.queries.map_tasks import IS_COUNTED, IS_HELPER, VISIBLE_STATE
 from warrener_services.control_plane.db.queries.monitoring import shorten_message
@@ -212,10 +214,13 @@ class RunGraphQueries(BaseQueries):
     def list_items(self, run: RunId, numbers: range) -> ItemColumns:
         """Return those of some tasks that are the work of a run: the items of maps, calls, and single tasks."""
         columns = func.coalesce(tasks.c.parent, tasks.c.n), tasks.c.n, tasks.c.name, VISIBLE_STATE, tasks.c.attempt
-        query = select(*(_build_array(self._dialect, column) for column in columns))
+        loop_state = case((tasks.c.wait_state.contains('"iteration":'), tasks.c.wait_state))
+        query = select(*(_build_array(self._dialect, column) for column in (*columns, loop_state)))
         query = query.where(_build_range_condition(tasks), IS_COUNTED, _IS_VISIBLE)
         row = self._connection.execute(query, _bind_range(run, numbers)).one()
-        return ItemColumns._make(values or [] for values in row)
+        map_numbers, task_numbers, names, states, attempt_counts, wait_states = (values or [] for values in row)
+        samples = [*map(_get_sample, names, wait_states)]
+        return ItemColumns(map_numbers, task_numbers, names, states, attempt_counts, samples)
 
     def list_task_labels(self, run: RunId, numbers: Collection[int]) -> dict[int, tuple[str, str, bool]]:
         """Return the name and the state of a few tasks, and whether they got a cached result, by task number."""
@@ -253,6 +258,14 @@ class RunGraphQueries(BaseQueries):
         spec = tasks.c.spec if with_spec else null()
         query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE, spec, tasks.c.output, tasks.c.cause)
         return self._fetch_all(TaskValues, query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
+
+
+def _get_sample(name: str, wait_state: str | None) -> str:
+    if wait_state is not None:
+        with suppress(ValueError):
+            if (call := parse_wait_state(wait_state).call) and call.iteration:
+                return call.iteration
+    return name.partition("[")[2].partition("]")[0].partition(",")[0]
 
 
 def _cut_at(dialect: str, text: ColumnElement[str], character: str) -> ColumnElement[str]:

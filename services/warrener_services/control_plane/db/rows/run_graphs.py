@@ -88,6 +88,7 @@ class ItemColumns(NamedTuple):
     """Some items of maps, calls and single tasks as columns, in no particular order.
 
     `map_numbers` has the task number of each item's map. Any other task has its own.
+    `samples` has `A` for `align[A]` or `align[A,1]`, the label of its iteration for a call in a loop, or else nothing.
     """
 
     map_numbers: Sequence[int]
@@ -95,6 +96,7 @@ class ItemColumns(NamedTuple):
     names: Sequence[str]
     states: Sequence[str]
     attempts: Sequence[int]
+    samples: Sequence[str]
 
 
 class TaskValues(NamedTuple):

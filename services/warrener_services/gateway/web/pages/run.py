@@ -38,7 +38,7 @@ from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
 from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated, list_reruns
-from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
+from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid, may_have_samples
 from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import Level, load_log_tail, load_run_log
@@ -119,9 +119,7 @@ async def show_run(
         body = driver.spec.body if driver else {}
         context = {"source": await load_source(gateway, detail.project, body, selection.path)}
     elif view == "grid":
-        grid, total = await load_sample_grid(
-            gateway, detail, selection.search, selection.start, has_function=bool(driver)
-        )
+        grid, total = await load_sample_grid(gateway, detail, selection.search, selection.start)
         context = {"grid": grid, "total": total, "page_size": SAMPLES_PER_PAGE}
     else:
         context = await _load_view(request, gateway, detail, whole_graph, selection)
@@ -135,6 +133,7 @@ async def show_run(
         graph=graph,
         selection=selection,
         function_task=function_task,
+        has_grid=may_have_samples(graph, has_function=bool(driver)),
         result=await load_run_results(gateway, detail, function_task) if view == "graph" else RunResults(),
         root_tasks=[function_task] if function_task else _list_root_tasks(graph),
         failure=await _load_failure(request, gateway, detail, graph),
