@@ -259,6 +259,16 @@ async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_ser
     await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Fit")
 
 
+async def test_sorted_column_of_a_wide_table_stays_in_view(page: Page, ui_server: UiServer):
+    scores = ", ".join(f'"score_number_{n}": {n}' for n in range(20))
+    task = {"shell": f"""echo '{{{scores}}}' > "$WARRENER_OUTPUT" """}
+    run = await ui_server.client.submit({"workflow": "w", "tasks": {"fit": task}})
+    await wait_for_run(ui_server.client, run.id, "succeeded")
+    await page.goto("workflows/w?view=results")
+    await page.get_by_label("Sort by fit.score_number_18, ascending").click()
+    await expect(page.locator(".sort[aria-current]")).to_be_in_viewport()
+
+
 @pytest.mark.parametrize("ui_options", [{}])
 async def test_results_of_an_uploaded_workflow_are_shown_and_written(page: Page, ui_server: UiServer, tmp_path: Path):
     (project := tmp_path / "project").mkdir()

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from itertools import islice
+from itertools import groupby, islice
 from typing import NamedTuple
 
 from cachetools import LRUCache
@@ -27,7 +27,7 @@ from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.run_graphs import TaskValues
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.runs import get_params
-from warrener_services.gateway.web.formatting import format_param
+from warrener_services.gateway.web.formatting import format_param, shorten
 from warrener_services.gateway.web.previews import simplify_value
 from warrener_services.gateway.web.run_results import build_run_results, list_published_files
 
@@ -39,17 +39,32 @@ _MAX_COLUMNS = {"argument": 8, "result": 24}
 """The maximum number of arguments, and of parts of the result."""
 _BATCH_SIZE = 500
 _MAX_RUN_TASKS = 30
-_MAX_RUN_CELLS = 200
+_MAX_RUN_CELLS = 100
+"""The maximum number of a run's parameters, and of parts of its results, that are kept."""
+_MAX_DEPTH = 6
+"""The number of levels of nested dictionaries whose keys become columns."""
+_MAX_ARGUMENT_CHARS = 1_000
+_MAX_CELL_CHARS = 100
+_SHORT_CELL_CHARS = 40
+_PART_ENDS = (re.compile(r"(?<=/)"), re.compile(r"(?<=[/_.,:= -])"))
+"""Where a long argument is divided: between directories or, if that leaves too much, between words."""
 _MAX_RUN_REPORTS = 3
 _OWNER_COLUMN = "run.owner"
 COMPARED_RUNS = 100
 """The number of a workflow's runs that are shown, and sorted, together."""
 
 
+class CellText(NamedTuple):
+    """What a cell shows, and the text from which that was shortened."""
+
+    short: str
+    whole: str
+
+
 class ResultTable(NamedTuple):
     """A page of the table for `selected`, which is one of the `maps` or `OTHER_TASKS`. It has `total` rows in all.
 
-    `omitted` counts the columns for which it has no room.
+    `omitted` counts the columns for which it has no room. `texts` has what each row shows, by column.
     """
 
     maps: Sequence[str]
@@ -58,6 +73,7 @@ class ResultTable(NamedTuple):
     rows: Sequence[tuple[TaskValues, Mapping[str, Json]]]
     total: int
     omitted: int
+    texts: Sequence[Mapping[str, CellText]]
 
 
 class ComparedRun(NamedTuple):
@@ -75,6 +91,7 @@ class RunTable(NamedTuple):
     rows: Sequence[ComparedRun]
     older: str | None
     omitted: int
+    texts: Sequence[Mapping[str, CellText]]
 
 
 _compared_runs = LRUCache[tuple[str, datetime | None], ComparedRun](10 * COMPARED_RUNS)
@@ -95,7 +112,9 @@ async def load_run_table(gateway: GatewayContext, page: RunPage, sort: str) -> R
     keys = {row.run.id: key for row in rows if (key := _get_sort_key(row.cells.get(column)))}
     with_value = [row for row in rows if row.run.id in keys]
     with_value.sort(key=lambda row: keys[row.run.id], reverse=sort != column)
-    return RunTable(columns, [*with_value, *(row for row in rows if row.run.id not in keys)], page.next, omitted)
+    rows = [*with_value, *(row for row in rows if row.run.id not in keys)]
+    texts = await asyncio.to_thread(_format_cells, columns, [row.cells for row in rows])
+    return RunTable(columns, rows, page.next, omitted, texts)
 
 
 async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedRun:
@@ -106,10 +125,15 @@ async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedR
         outputs = await gateway.read(lambda tx: _read_outputs(tx, RunId(run.id))) if run.is_finished else {}
         function_output = outputs.get("")
         results = build_run_results(function_output, await list_published_files(gateway, run.id))
-        cells = {_OWNER_COLUMN: run.owner, **dict(_flatten("argument", params, depth=2))}
+        parts = dict[str, Json]()
         for task, output in outputs.items():
-            cells |= _flatten(f"result.{task}".rstrip("."), simplify_value(output), depth=2)
-        shortened = {name: _shorten_cell(name, value) for name, value in islice(cells.items(), _MAX_RUN_CELLS)}
+            parts |= _flatten(f"result.{task}".rstrip("."), simplify_value(output))
+        cells = [
+            (_OWNER_COLUMN, run.owner),
+            *islice(_flatten("argument", params), _MAX_RUN_CELLS),
+            *islice(parts.items(), _MAX_RUN_CELLS),
+        ]
+        shortened = {name: _shorten_cell(name, value) for name, value in cells}
         row = ComparedRun(run, shortened, results.reports[:_MAX_RUN_REPORTS])
         if run.is_finished:
             _compared_runs[key] = row
@@ -132,7 +156,57 @@ def _read_outputs(tx: Transaction, run: RunId) -> dict[str, Json]:
 
 
 def _shorten_cell(name: str, value: Json) -> Json:
-    return value if value is None or isinstance(value, (int, float)) else format_param(value, name, 100)
+    return value if value in (None, "") or isinstance(value, (int, float)) else _format_cell(name, value)
+
+
+def _format_cell(column: str, value: Json) -> str:
+    if value in (None, ""):
+        return ""
+    if isinstance(value, float):
+        return f"{value:.15g}"
+    return format_param(value, column, _MAX_ARGUMENT_CHARS if column.startswith("argument") else _MAX_CELL_CHARS)
+
+
+def _format_cells(columns: Sequence[str], rows: Sequence[Mapping[str, Json]]) -> list[dict[str, CellText]]:
+    """Return the texts of each row by column. A long argument is reduced to the parts in which the rows differ."""
+    formatted: list[dict[str, CellText]] = [{} for _ in rows]
+    for column in columns:
+        texts = [_format_cell(column, row.get(column)) for row in rows]
+        differences = _abbreviate({*texts} - {""}) if column.startswith("argument") else {}
+        limit = _MAX_CELL_CHARS if differences or len(columns) == 1 else _SHORT_CELL_CHARS
+        for cells, text in zip(formatted, texts, strict=True):
+            cells[column] = CellText(shorten(differences.get(text, text), limit), text)
+    return formatted
+
+
+def _abbreviate(texts: Collection[str]) -> dict[str, str]:
+    """Return a distinct short form for each text, such as `…/2026/…`, or nothing if none is needed or possible."""
+    if all(len(text) <= _SHORT_CELL_CHARS for text in texts):
+        return {}
+    if len(texts) == 1:
+        return {text: "…" + text[1 - _SHORT_CELL_CHARS :] for text in texts}
+    best = dict[str, str]()
+    for pattern in _PART_ENDS:
+        parts = {text: pattern.split(text) for text in texts}
+        shared = set.intersection(*map(set, parts.values()))
+        short = {text: _omit_parts(parts[text], shared) for text in texts}
+        if len({*short.values()}) == len(texts):
+            best = short
+            if all(len(text) <= _SHORT_CELL_CHARS for text in short.values()):
+                break
+    return best
+
+
+def _omit_parts(parts: Sequence[str], omitted: Collection[str]) -> str:
+    text = separator = ""
+    for is_omitted, group in groupby(filter(None, parts), key=omitted.__contains__):
+        joined = "".join(group)
+        if is_omitted:
+            text += "…"
+            separator = joined[-1]
+        else:
+            text += separator + joined
+    return text
 
 
 async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort: str, offset: int) -> ResultTable:
@@ -160,7 +234,8 @@ async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort
     page = await read(shown, with_spec=selected in maps)
     rows = [page[n] for n in shown if n in page]
     columns, omitted = _choose_columns([cells for _, cells in rows])
-    return ResultTable([*maps], selected, columns, rows, len(numbers), omitted)
+    texts = await asyncio.to_thread(_format_cells, columns, [cells for _, cells in rows])
+    return ResultTable([*maps], selected, columns, rows, len(numbers), omitted, texts)
 
 
 def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
@@ -170,8 +245,10 @@ def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
         result = simplify_value(json.loads(task.output or "null"))
     kwargs = drop_hidden_arguments(spec.get("template", spec).get("kwargs") or {})
     arguments = simplify_value(_drop_repeated_row(spec.get("item") or {}) or kwargs)
-    cells = dict(_flatten("argument", arguments, depth=2))
-    return cells if result in (None, {"exit_code": 0}) else cells | dict(_flatten("result", result, depth=2 * is_item))
+    cells = dict(_flatten("argument", arguments))
+    if result not in (None, {"exit_code": 0}):
+        cells |= _flatten("result", result, _MAX_DEPTH if is_item else 0)  # Other tasks have no keys in common.
+    return cells
 
 
 def _drop_repeated_row(variables: Mapping[str, Json]) -> Mapping[str, Json]:
@@ -183,7 +260,7 @@ def _drop_repeated_row(variables: Mapping[str, Json]) -> Mapping[str, Json]:
     return {**variables, "item": own_fields}
 
 
-def _flatten(name: str, value: Json, depth: int) -> Iterator[tuple[str, Json]]:
+def _flatten(name: str, value: Json, depth: int = _MAX_DEPTH) -> Iterator[tuple[str, Json]]:
     if depth and isinstance(value, dict):
         for key, item in value.items():
             if key.isprintable() and not key.startswith("__"):
@@ -199,7 +276,7 @@ def _get_sort_key(value: Json) -> tuple[bool, float | str] | None:
     try:
         return True, float(value)
     except (ValueError, TypeError, OverflowError):
-        return False, str(value)[:100]
+        return False, str(value)[:_MAX_ARGUMENT_CHARS]
 
 
 def _choose_columns(rows: Sequence[Mapping[str, Json]]) -> tuple[list[str], int]:

@@ -153,3 +153,18 @@ async def test_grid_of_a_schedule_has_the_days_of_its_time_zone(ui_server: UiSer
     page = await ui_server.fetch("/workflows/daily?view=grid")
 
     assert list_texts(page, ".grid tbody th a") == ["Wed 2026-12-02 00:30 Europe/Berlin"]
+
+
+async def test_results_of_runs_show_how_long_paths_differ_and_sort_by_nested_scores(ui_server: UiServer) -> None:
+    script = """echo '{"scores": {"test": {"auc": {{ params.auc }} } } }' > "$WARRENER_OUTPUT" """
+    workflow = {"workflow": "w", "params": {"data": "", "auc": 0}, "tasks": {"fit": {"shell": script}}}
+    directory = "/data" + "/a-long-directory" * 8
+    for batch, auc in (("batch-1", 9), ("batch-2", 10), ("batch-3", 8)):
+        run = await ui_server.client.submit(workflow, params={"data": f"{directory}/{batch}/reads.csv", "auc": auc})
+        await wait_for_run(ui_server.client, run.id, "succeeded")
+    unsorted = await ui_server.fetch("/workflows/w?view=results")
+
+    page = await ui_server.fetch(get_link(unsorted, "[aria-label='Sort by fit.scores.test.auc, descending']"))
+
+    assert list_texts(page, "td.argument[title]") == ["…/batch-2/…", "…/batch-1/…", "…/batch-3/…"]
+    assert page.select("td.argument[title]")[0]["title"] == f"{directory}/batch-2/reads.csv"
