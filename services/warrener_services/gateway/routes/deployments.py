@@ -27,7 +27,7 @@ from warrener_services.gateway.state.audit import set_audit_workflow
 from warrener_services.gateway.workflows import backfills, deployments
 from warrener_services.gateway.workflows.deployments import (
     build_occurrence_page,
-    load_schedule_details,
+    load_schedule_detail_view,
     load_schedule_view,
     load_schedule_views,
 )
@@ -73,12 +73,10 @@ async def list_schedules(
 async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageSizeParam = 5) -> ScheduleDetailView:
     """Return a deployed workflow with its next `count` scheduled occurrences."""
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
-    view = await load_schedule_view(gateway, row, count)
+    view = await load_schedule_detail_view(gateway, row, count)
     definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
     redacted = hide_webhook_paths(definition) if isinstance(definition, dict) else None
-    return ScheduleDetailView(
-        **dict(view), definition=redacted, **await gateway.read(lambda tx: load_schedule_details(tx, row))
-    )
+    return view.model_copy(update={"definition": redacted})
 
 
 @router.get("/deployments/{workflow}/occurrences", summary="List the history of a schedule")

@@ -66,8 +66,11 @@ async def start_run(
     """Start a run of a workflow that is deployed or has been run before. The response is sent once it is committed.
 
     A run of the deployed definition starts as with `POST /deployments/{workflow}/trigger`. Any other run gets the
-    definition and the project of its source run, but not its tags or logical time, and only the parameter
+    definition and the project of its source run, but not its tags, and only the parameter
     values named in `copied_params`. Each problem with a parameter starts with `params.NAME`.
+
+    A run of a scheduled workflow gets the logical time of the run that it repeats. That is its source run, or a recent
+    failed or cancelled one, if the parameters that the schedule derives from the time have the same values.
 
     The run belongs to the caller. Only for the built-in administrator, it gets the owner of its source.
     """

@@ -11,10 +11,13 @@ from typing import NamedTuple
 
 from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import RunView
+from warrener.model.run_states import RunState
 from warrener.model.task_kinds import get_function_name, get_map_name
 from warrener.model.task_states import TaskState
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.run_graphs import ItemColumns
+from warrener_services.control_plane.db.rows.runs import RunRow
+from warrener_services.control_plane.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_listed_run_views, find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
@@ -137,17 +140,27 @@ def _group_items(blocks: Sequence[ItemColumns], samples: Collection[str]) -> dic
     return cells
 
 
-async def load_run_grid(gateway: GatewayContext, workflow: str, before: str | None) -> tuple[Grid, str | None]:
-    """Return the groups of tasks in a workflow's runs, the latest day first, and the `before` of the next page."""
+async def load_run_grid(
+    gateway: GatewayContext, project: str, workflow: str, before: str | None
+) -> tuple[Grid, str | None]:
+    """Return the groups of tasks in a workflow's runs, the latest day first, and the `before` of the next page.
 
-    def list_runs(tx: Transaction) -> list[RunView]:
+    A schedule's day that has succeeded since no longer shows its earlier failures.
+    """
+
+    def list_runs(tx: Transaction) -> tuple[list[RunView], str | None]:
         last = find_run(tx, before) if before else None
-        return build_listed_run_views(tx, tx.runs.list_by_logical_time(workflow, last, _RUNS_PER_PAGE + 1))
+        found = tx.runs.list_by_logical_time(workflow, last, _RUNS_PER_PAGE + 1)
+        page = found[:_RUNS_PER_PAGE]
+        cursor = page[-1].id if len(found) > len(page) else None
+        if tx.schedules.get_latest_rule(build_schedule_name(project, workflow)) is not None:
+            page = _drop_repeated_failures(page, last)
+        return build_listed_run_views(tx, page), cursor
 
-    runs = await gateway.read(list_runs)
+    runs, older = await gateway.read(list_runs)
     rows = list[Row]()
     task_count = 0
-    for run in runs[:_RUNS_PER_PAGE]:
+    for run in runs:
         graph = hide_in_graph(await get_graph(run.id, gateway))
         cells = {
             one.name: Cell(Counter(one.counts or [one.state]), None if one.has_items else one.task)
@@ -157,4 +170,17 @@ async def load_run_grid(gateway: GatewayContext, workflow: str, before: str | No
         if (task_count := task_count + sum(graph.counts.values())) >= _MAX_COUNTED_TASKS:
             break
     columns = [name for row in sorted(rows, key=lambda row: -len(row.cells)) for name in row.cells]
-    return Grid(rows, columns), None if len(rows) == len(runs) else rows[-1].run.id
+    return Grid(rows, columns), older if len(rows) == len(runs) else rows[-1].run.id
+
+
+def _drop_repeated_failures(runs: Sequence[RunRow], previous: RunRow | None) -> list[RunRow]:
+    """Leave out the unsuccessful runs that precede a success for the same logical time. `runs` has the latest first."""
+    succeeded = {previous.logical_time} if previous and previous.state == RunState.SUCCEEDED else set()
+    kept = []
+    for run in runs:
+        has_failed = run.state in (RunState.FAILED, RunState.CANCELLED)
+        if not (has_failed and run.logical_time and run.logical_time in succeeded):
+            kept.append(run)
+        if run.state == RunState.SUCCEEDED:
+            succeeded.add(run.logical_time)
+    return kept

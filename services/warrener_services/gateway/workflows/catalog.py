@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
 from cachetools import LRUCache
 
 from warrener.api.runs import RunPage, SubmittedRun
-from warrener.api.schedules import ScheduleDetailView, TriggerRunRequest
+from warrener.api.schedules import TriggerRunRequest
 from warrener.api.workflows import (
     ParamView,
     RecentRunView,
@@ -31,12 +31,14 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundEr
 from warrener.formats.json_utils import Json, parse_json_object
 from warrener.formats.validation_messages import format_name, format_path, suggest_name
 from warrener.model.ids import RunIdempotencyKey
+from warrener.model.run_states import RunState
 from warrener.workflows.param_layers import build_layer, get_nested_value, merge_params
 from warrener.workflows.param_values import ValueReader, format_param_text
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.params import ParamSpec, fill_defaults, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
 from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
+from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.control_plane.db.base import Transaction
 from warrener_services.control_plane.db.rows.monitoring import RecentRun
 from warrener_services.control_plane.db.rows.runs import RunRow
@@ -48,8 +50,8 @@ from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views, find_run, load_run_views
 from warrener_services.gateway.runs.submission_admission import accept_submission
 from warrener_services.gateway.workflows.deployments import (
-    load_schedule_details,
-    load_schedule_view,
+    load_latest_rule,
+    load_schedule_detail_view,
     load_schedule_views,
     trigger_run,
 )
@@ -168,7 +170,11 @@ async def describe_workflow(
     if large_definition and definition is None and source.digest is not None:
         definition = await _load_redacted_definition(gateway, source.digest)
     now = gateway.clock.now()
-    deployment = None if source.schedule is None else await _describe_deployment(gateway, source.schedule)
+    deployment = (
+        None
+        if source.schedule is None
+        else await load_schedule_detail_view(gateway, source.schedule, _UPCOMING_OCCURRENCES)
+    )
     suspensions, dependents = await gateway.read(
         lambda tx: (tx.suspensions.load(now), list_dependents(tx, project, name))
     )
@@ -217,13 +223,15 @@ async def start_run(
     definition = await gateway.read(lambda tx: tx.runs.require_definition(digest))
     if attach_files:
         definition, params = await attach_files(source.run.project if source.run else project, definition, params)
+    logical_time = await _find_logical_time(gateway, source, params)
     if source.run is None:
         is_fixed = attach_files or request.version is not None  # A new version may be deployed at any moment.
         changed = await asyncio.to_thread(json.loads, definition) if is_fixed else None
         trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
-        return await trigger_run(gateway, build_schedule_name(project, name), trigger, changed)
+        return await trigger_run(gateway, build_schedule_name(project, name), trigger, changed, logical_time)
     owner = source.run.owner if current_access.get().caller.is_built_in else None
-    fields = json.dumps({"owner": owner, "key": request.key, "params": params})
+    moment = logical_time and logical_time.isoformat()
+    fields = json.dumps({"owner": owner, "key": request.key, "params": params, "logical_time": moment})
     body = f'{{"workflow":{definition},{fields.removeprefix("{")}'  # This avoids parsing a large definition twice.
     return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]
 
@@ -298,9 +306,41 @@ def _summarize_definition(text: str) -> _DefinitionSummary:
     )
 
 
-async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow) -> ScheduleDetailView:
-    view = await load_schedule_view(gateway, row, _UPCOMING_OCCURRENCES)
-    return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
+async def _find_logical_time(
+    gateway: GatewayContext, source: _WorkflowSource, params: Mapping[str, Json]
+) -> datetime | None:
+    """Return the logical time of the run that a new one repeats, if there is one.
+
+    That is the source run, or else a recent run that did not succeed. It must agree with the new run in those
+    parameters that the schedule derives from the time, such as `day`. Without any, only the source run counts.
+    """
+    row = source.schedule
+    rule = None if row is None else await gateway.read(lambda tx: load_latest_rule(tx, row))
+    schedule = await asyncio.to_thread(try_load_schedule, rule)
+    if schedule is None:
+        return None
+    names = [*_iter_templated_names(schedule.params)]
+    candidates = [] if source.run is None else [source.run]
+    if names:
+        failed = [run.id for run in source.recent if run.state in (RunState.FAILED, RunState.CANCELLED)]
+        rows = await gateway.read(lambda tx: tx.runs.load(failed))
+        candidates += [rows[run] for run in failed if run in rows]
+    defaults = await asyncio.to_thread(_render_scheduled_params, source, gateway.clock.now())
+    wanted = merge_params(defaults, params)
+    for run in candidates:
+        given = parse_json_object(run.params)
+        if run.logical_time and all(get_nested_value(given, one) == get_nested_value(wanted, one) for one in names):
+            return run.logical_time
+    return None
+
+
+def _iter_templated_names(params: Mapping[str, Json]) -> Iterator[str]:
+    """Yield the names of a schedule's parameters that depend on the time, with dots between nested keys."""
+    for name, value in params.items():
+        if isinstance(value, dict):
+            yield from (f"{name}.{key}" for key in _iter_templated_names(value))
+        elif TEMPLATE_OPEN in json.dumps(value):
+            yield name
 
 
 def _render_scheduled_params(source: _WorkflowSource, now: datetime) -> Mapping[str, Json]:

@@ -20,6 +20,7 @@ from warrener.api.schedules import (
     DailyOccurrenceCountsView,
     DeployRequest,
     DeployResponse,
+    ScheduleDetailView,
     ScheduleOccurrencePage,
     ScheduleOccurrenceView,
     ScheduleView,
@@ -142,9 +143,13 @@ async def check_deployment_owner(gateway: GatewayContext, deployed: WorkflowDepl
 
 
 async def trigger_run(
-    gateway: GatewayContext, name: str, request: TriggerRunRequest, changed: Json = None
+    gateway: GatewayContext,
+    name: str,
+    request: TriggerRunRequest,
+    changed: Json = None,
+    logical_time: datetime | None = None,
 ) -> SubmittedRun:
-    """Start a run of a deployed workflow, with the current time as its logical time.
+    """Start a run of a deployed workflow for a logical time, whose default is the current time.
 
     The run is recorded in the schedule's history in the same transaction. It waits if the schedule's `overlap` policy
     does not allow another active run. `changed` replaces the deployed definition for this run.
@@ -153,7 +158,7 @@ async def trigger_run(
     now = gateway.clock.now()
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
         raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
-    logical_time = now.replace(microsecond=0)
+    logical_time = logical_time or now.replace(microsecond=0)
     # A user chooses the parameters, and must not run them with the quota and the cluster account of another.
     keeps_owner = current_access.get().caller.is_built_in
     submission = await _validate_run(
@@ -256,8 +261,21 @@ def _build_schedule_view(row: ScheduleRow, now: datetime, count: int) -> Schedul
     return ScheduleView(**dict(view) | fields)
 
 
-def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
-    """Load a deployed workflow's recent versions and active runs, for its detail view."""
+def load_latest_rule(tx: Transaction, row: ScheduleRow) -> str | None:
+    """Return the schedule to which a workflow's runs belong, as JSON. They outlive its removal."""
+    return row.deployed.rule or tx.schedules.get_latest_rule(row.name)
+
+
+async def load_schedule_detail_view(gateway: GatewayContext, row: ScheduleRow, count: int) -> ScheduleDetailView:
+    """Return the result of `load_schedule_view` with the recent versions, the active runs, and the last time zone."""
+    view = await load_schedule_view(gateway, row, count)
+    details, rule = await gateway.read(lambda tx: (_load_schedule_details(tx, row), load_latest_rule(tx, row)))
+    if row.deployed.rule is None and (schedule := await asyncio.to_thread(try_load_schedule, rule)):
+        details["zone"] = schedule.zone.key
+    return ScheduleDetailView(**dict(view) | details)
+
+
+def _load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
     return {
         "versions": build_views(tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), WorkflowVersionView.from_row),
         "active_runs": tx.schedules.get_active_runs([row.name]).get((row.name, SCHEDULE_ORIGIN), ())[

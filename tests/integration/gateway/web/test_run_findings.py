@@ -168,3 +168,31 @@ async def test_results_of_runs_show_how_long_paths_differ_and_sort_by_nested_sco
 
     assert list_texts(page, "td.argument[title]") == ["…/batch-2/…", "…/batch-1/…", "…/batch-3/…"]
     assert page.select("td.argument[title]")[0]["title"] == f"{directory}/batch-2/reads.csv"
+
+
+@pytest.mark.parametrize("is_copy", [True, False], ids=["new run like this", "start a run"])
+async def test_failed_day_that_the_form_repeats_turns_green_and_keeps_its_zone(
+    ui_server: UiServer, is_copy: bool
+) -> None:
+    schedule = {"cron": "30 0 1 1 *", "zone": "Europe/Berlin", "params": {"day": "{{ logical | date }}"}}
+    params = {"day": {"type": "string"}, "code": 1}
+    workflow = {
+        "workflow": "w",
+        "schedule": schedule,
+        "params": params,
+        "tasks": {"a": {"shell": "exit {{ params.code }}"}},
+    }
+    await ui_server.client.deploy(workflow)
+    moment = datetime(2025, 12, 31, 23, 30, tzinfo=UTC)
+    failed = await ui_server.client.submit(workflow, params={"day": "2026-01-01"}, logical_time=moment)
+    await wait_for_run(ui_server.client, failed.id, "failed")
+
+    for day in ("2026-01-01", "2025-01-01"):
+        body = {"source_run": failed.id if is_copy else None, "param_texts": {"day": day, "code": "0"}}
+        started = (await ui_server.http.post("/api/v1/workflows/w/runs", json=body)).raise_for_status()
+        await wait_for_run(ui_server.client, started.json()["id"], "succeeded")
+    (await ui_server.http.delete("/api/v1/deployments/w")).raise_for_status()
+    page = await ui_server.fetch("/workflows/w?view=grid")
+
+    assert [cell["title"] for cell in page.select(".grid td.step a")] == ["a: succeeded", "a: succeeded"]
+    assert list_texts(page, ".grid tbody th a")[1] == "Thu 2026-01-01 00:30 Europe/Berlin"

@@ -326,6 +326,11 @@ class ScheduleQueries(BaseQueries):
         query = select(deployed.c.rule).where(deployed.c.schedule == name, deployed.c.since <= moment)
         return self._connection.scalars(query.order_by(deployed.c.version.desc()).limit(1)).first()
 
+    def get_latest_rule(self, name: str) -> str | None:
+        """Return, as JSON, the last schedule that a workflow has had, even if it has been removed since."""
+        query = select(deployed.c.rule).where(deployed.c.schedule == name, deployed.c.rule.is_not(None))
+        return self._connection.scalars(query.order_by(deployed.c.version.desc()).limit(1)).first()
+
     def lock(self, name: str) -> None:
         """Block other transactions from changing this schedule until this transaction commits."""
         self._connection.execute(select(schedules.c.name).where(schedules.c.name == name).with_for_update())

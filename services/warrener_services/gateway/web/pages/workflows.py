@@ -79,7 +79,7 @@ async def show_workflow(
         compared = parse_query(runs.ListRunsRequest, {"workflow": name, "limit": COMPARED_RUNS, "before": before_run})
         table = await load_run_table(gateway, await runs.list_runs(compared, gateway), sort)
     if view == "grid":
-        grid, older = await load_run_grid(gateway, name, before_run)
+        grid, older = await load_run_grid(gateway, project, name, before_run)
     if view == "source" and not is_live_render(request):
         spec = (workflow.definition or {}).get("tasks", {}).get("workflow", {})
         source = await load_source(gateway, project, {**spec, "code": workflow.code.get("digest", "")}, path)
