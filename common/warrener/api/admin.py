@@ -319,8 +319,11 @@ class LimitTaskView(ResponseModel):
 
 
 class LimitDetailView(LimitView):
-    """A concurrency limit with the first tasks that use it or wait for it."""
+    """A concurrency limit with the first tasks that use it or wait for it. For a pattern, they are its members'."""
 
+    members: ResponseList[LimitView] = Field(
+        default=[], description="For a pattern such as `writer:*`, the busiest limits that it defines, up to 100."
+    )
     held_by: ResponseList[LimitTaskView] = Field(default=[])
     next: ResponseList[LimitTaskView] = Field(default=[])
     holders: Int64 = Field(default=0, description="The number of tasks that hold it, in all projects.")

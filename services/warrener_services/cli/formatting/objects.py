@@ -113,7 +113,8 @@ def _print_limits(found: Sequence[LimitView]) -> None:
 def _print_limit(found: LimitDetailView) -> None:
     from warrener.api.status import format_other_tasks
 
-    print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
+    for one in found.members or [found]:
+        print_line(f"{one.name}: {one.used} of {_format_maximum(one.maximum)} in use, {one.waiting} waiting")
     print_reasons(found.status)
     _print_tasks("USED BY", found.held_by)
     if found.other_holders:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
 
@@ -58,7 +58,12 @@ async def list_limits(request: KindRequest) -> list[LimitView]:
 @handles("get", "limit")
 async def get_limit(request: KindRequest) -> LimitDetailView:
     """Return a limit with the tasks that hold it, and the next tasks that are waiting for it."""
-    return await request.gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, request)))
+
+    def read(tx: Transaction) -> LimitDetailView:
+        views = _list_visible_limits(tx, request.gateway.clock.now())
+        return build_limit_detail(tx, _find_limit(request.name, views), views)
+
+    return await request.gateway.read(read)
 
 
 @handles("apply", "limit")
@@ -100,7 +105,7 @@ async def delete_limit(request: KindRequest) -> ObjectChange:
     """Delete a limit. Tasks that use it wait until the limit is set again."""
     if request.name.startswith(QUOTA_PREFIX):
         raise InvalidRequestError(_QUOTA_MESSAGE)
-    view = await request.gateway.read(lambda tx: _get_limit_view(tx, request))
+    view = _find_limit(request.name, await list_limits(request))
     await request.gateway.write(lambda tx: tx.limits.remove(request.name))
     return request.describe_deletion(*_warn_of_waiting(view.waiting))
 
@@ -136,9 +141,8 @@ def _list_visible_limits(tx: Transaction, now: datetime) -> list[LimitView]:
     return filter_limits(tx, list_limit_views(tx, now))
 
 
-def _get_limit_view(tx: Transaction, request: KindRequest) -> LimitView:
-    name = request.name
-    views = {view.name: view for view in _list_visible_limits(tx, request.gateway.clock.now())}
+def _find_limit(name: str, limits: Iterable[LimitView]) -> LimitView:
+    views = {view.name: view for view in limits}
     if name not in views:
         raise NotFoundError(
             f"there is no limit {format_name(name)!r}; `warrener admin get limits` lists them"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -19,6 +19,7 @@ from warrener_services.gateway.queries.statuses import Obstacle, build_status, f
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
+_MAX_LISTED_MEMBERS = 100
 
 
 def list_limit_views(tx: Transaction, now: datetime) -> list[LimitView]:
@@ -94,13 +95,24 @@ def _iter_rate_obstacles(
         yield Obstacle(f"Its rate of {rate} is used up, so tasks start only as that rate allows.", "Rate used up")
 
 
-def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
-    """Extend a limit's view with the first tasks that hold it or wait for it. Those of other projects are counted."""
+def build_limit_detail(tx: Transaction, view: LimitView, visible_limits: Iterable[LimitView]) -> LimitDetailView:
+    """Extend a limit's view with the first tasks that hold it or wait for it. Those of other projects are counted.
+
+    No task uses a pattern itself, so that gets the tasks of all limits which it defines.
+    """
+    defined = {name: name for name in tx.limits.get_maximums()} if view.name.endswith("*") else {}
+
+    def is_covered(name: str) -> bool:
+        return view.name in (name, find_limit_entry(name, defined))
+
+    members = [one for one in visible_limits if one.name != view.name and is_covered(one.name)]
+    members.sort(key=lambda one: (-one.waiting, -one.used))
     counts = tx.limits.count_limited_tasks()
-    uses = {item.key: use for item in counts for use in item.key.limits if use.name == view.name}
+    uses = {item.key: use for item in counts for use in item.key.limits if is_covered(use.name)}
+    waiting = sum(item.tasks for item in counts if not item.in_flight and item.key in uses)
     attempt_keys = {key for key, use in uses.items() if use.keep == KEEP_FOR_ATTEMPT}
     hidden = [item for item in tx.monitoring.count_hidden_tasks() if item.key in uses]
-    all_retained = [item for item in tx.limits.list_retained() if item.name == view.name]
+    all_retained = [item for item in tx.limits.list_retained() if is_covered(item.name)]
     visible = tx.runs.load({item.run for item in all_retained})
     retained = [item for item in all_retained if item.run in visible]
     listed = retained[:_MAX_LISTED_TASKS]
@@ -109,7 +121,8 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     holders += tx.limits.list_tasks(attempt_keys, _MAX_LISTED_TASKS, in_flight=True)
     hidden_attempts = sum(item.number for item in hidden if item.in_flight and item.key in attempt_keys)
     return LimitDetailView(
-        **dict(view),
+        **dict(view) | {"waiting": waiting},
+        members=members[:_MAX_LISTED_MEMBERS],
         held_by=[LimitTaskView.from_row(item) for item in holders],
         next=[LimitTaskView.from_row(item) for item in tx.limits.list_tasks(uses, _MAX_LISTED_TASKS, in_flight=False)],
         holders=len(all_retained) + sum(item.tasks for item in counts if item.in_flight and item.key in attempt_keys),

@@ -63,6 +63,17 @@ def test_removal_question_names_what_would_stop(site: SharedInstallation) -> Non
     assert "This stops the schedule of weekly." in ask("group-staff")
 
 
+def test_pattern_shows_the_limits_that_it_defines_and_their_tasks(site: SharedInstallation) -> None:
+    site.send("PUT", "/limits/writer:*", maximum=1)
+    site.send("PUT", "/limits/writer:own", maximum=1)
+    site.submit_calls("north", 3, limits=["writer:a7"])
+    site.submit_calls("north", 1, limits=["writer:own"])
+    page = site.fetch("vic", "/limits/writer:*")
+    assert get_texts(page, "#members :is(.state-cell, .name)") == ["Full", "writer:a7"]
+    assert [len(page.select(f"#{part} li")) for part in ("holders", "waiters")] == [1, 2]
+    assert "writer:a7: 1 of 1 in use, 2 waiting" in site.run_command("vic", "admin", "get", "limit/writer:*")
+
+
 def test_tasks_of_another_project_are_counted(site: SharedInstallation) -> None:
     site.send("PUT", "/limits/disk", maximum=1)
     site.submit_calls("hidden-lab", 3, limits=["disk"])
