@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.page_scenarios import get_link, get_text, list_texts, wait_for_run
+from tests.support.page_scenarios import create_failed_run, get_link, get_text, list_texts, wait_for_run
 from tests.support.web_ui import UiServer
 
 pytestmark = pytest.mark.slow
@@ -196,3 +196,9 @@ async def test_failed_day_that_the_form_repeats_turns_green_and_keeps_its_zone(
 
     assert [cell["title"] for cell in page.select(".grid td.step a")] == ["a: succeeded", "a: succeeded"]
     assert list_texts(page, ".grid tbody th a")[1] == "Thu 2026-01-01 00:30 Europe/Berlin"
+
+
+async def test_rerun_says_how_to_use_a_corrected_file(ui_server: UiServer) -> None:
+    run = await create_failed_run(ui_server.client)
+    for path in (f"/runs/{run}", f"/runs/{run}/tasks/transform"):
+        assert get_text(await ui_server.fetch(path), "#rerun .rerun-hint code") == f"warrener rerun {run} --with FILE"
