@@ -73,6 +73,7 @@ _LINES_PER_PAGE = 200
 _PATTERNS: dict[Level, re.Pattern[str]] = {
     "error": re.compile(
         r"\b(ERROR|CRITICAL|FATAL)\b|(?i:error|exception|fatal):|^Traceback |^Exception in thread"
+        r"|^[\w.]*(Error|Exception|Interrupt)$|^Stop(Async)?Iteration$"  # A Python exception without a message
         r"|^Error\b|^Execution halted"  # R
         r"|\[E::|^(samtools|bcftools)\b[^:]{0,30}: .{0,200}(?i:fail|could not|cannot)|^\[\w+\] (?i:fail)"  # HTSlib
         r"|command not found|No such file or directory|Permission denied|Segmentation fault|\bKilled\b"  # A shell
@@ -81,7 +82,7 @@ _PATTERNS: dict[Level, re.Pattern[str]] = {
 }
 _ERROR_WORDS = (
     "error", "critical", "fatal", "exception", "traceback", "halted", "[e::", "fail", "could not", "cannot",
-    "not found", "no such file", "denied", "segmentation", "killed",
+    "not found", "no such file", "denied", "segmentation", "killed", "interrupt", "stopiteration", "stopasync",
 )  # fmt: skip
 _WORDS = {"": (), "error": _ERROR_WORDS, "warning": (*_ERROR_WORDS, "warn", "[w::")}
 """The words by which the database finds the chunks that may have lines of at least a level."""

@@ -70,6 +70,8 @@ ERRORS = [
     "samtools sort: failed to read header",
     "Error in library(x) : there is no package called x",
     "Execution halted",
+    "AssertionError",
+    "KeyboardInterrupt",
     "bash: line 1: bwa: command not found",
 ]
 
@@ -138,8 +140,8 @@ async def test_log_jumps_to_its_end_and_knows_the_errors_of_common_tools(ui_serv
     earlier = await ui_server.fetch(get_link(last, "a[href*='back=true']"))
     errors = await ui_server.fetch(f"/runs/{run}?view=log&level=error")
 
-    assert list_texts(last, "td.mono") == [*map(str, range(256, 451)), *ERRORS]
-    assert list_texts(earlier, "td.mono") == [*map(str, range(56, 256))]
+    assert list_texts(last, "td.mono") == [*map(str, range(258, 451)), *ERRORS]
+    assert list_texts(earlier, "td.mono") == [*map(str, range(58, 258))]
     assert list_texts(errors, "td.mono") == ERRORS
 
 
