@@ -123,7 +123,7 @@ async def test_one_wrong_file_of_five_is_corrected_with_three_clicks(
     await page.get_by_label("Files that the sheet names").set_input_files([tmp_path / name for name in texts])
     await page.get_by_label("Heading").fill("Plates")
     await page.get_by_role("button", name="Start").click()
-    await expect(page.locator("#error")).to_contain_text("count[c]")
+    await expect(page.locator("#error")).to_contain_text("count (c)")
     await check_layout(page)
 
     (tmp_path / "c.txt").write_text("1\n1\n")

@@ -391,12 +391,12 @@ async def test_email_is_sent_at_once_and_has_a_link_but_no_log(gateway: Gateway)
         gateway.callers["kim"] = bearer(await create_user(store, "kim", {"lab": "launcher"}))
     await gateway.send("admin", "POST /email-addresses", {"owner": "kim", "address": "kim@example.org"})
     run = await gateway.run("kim", "cached", {"params": {"text": "a", "code": 3}})
-    assert run["error"] == "work: the text is too dull (exit code 3)"
+    assert run["error"] == "work: the text is too dull"
     text = await read_mail(gateway, "kim@example.org", run["id"])
     assert text.splitlines() == [
         "Your run of Cached has failed.",
         "",
-        "work: the text is too dull (exit code 3)",
+        "work: the text is too dull",
         "",
         "See the run:",
         f"{gateway.server.url}/application-runs/{run['id']}",

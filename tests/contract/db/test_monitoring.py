@@ -142,7 +142,7 @@ async def test_first_failure_is_found_inside_maps(store: Store) -> None:
     assert found == RunFailure("m[x]", "error", "no\nmore")
     assert found.error == "no"
     lines = await store.read(lambda tx: tx.monitoring.describe_failures(run.id))
-    assert [line.partition(":")[0] for line in lines] == ["later", "m[late]", "m[x]"]
+    assert [line.partition(":")[0] for line in lines] == ["later", "m (late)", "m (x)"]
     printed = "the command ended with exit code 2\nfirst\n\x1b]0;title\x07no such \x1b[31mfile\n"
     assert replace(found, cause="exit", message=printed).error == "no such file (exit code 2)"
 

@@ -114,7 +114,7 @@ def test_longest_list_of_mistakes_reaches_the_user_whole() -> None:
     error = get_error("dose-response/measurements.py", "a.csv")
     shown = RunFailure("check", "exit", f"the command ended with exit code 1\n{error}").describe_for_user()
     assert shown.startswith("check: In a.csv (lines 7, 9, 11, ")
-    assert shown.endswith(" … Correct these to see the other mistakes. (exit code 1)")
+    assert shown.endswith(" … Correct these to see the other mistakes.")
 
 
 @pytest.mark.parametrize(

@@ -179,7 +179,12 @@ async def test_all_mistakes_of_a_form_are_reported_at_once(user: User) -> None:
 @pytest.mark.parametrize(
     ("files", "minimum", "errors"),
     [
-        ({"a": "", "b": "bad"}, 0, [f"copy[{name}]: no measurements (exit code 1)" for name in "ab"]),
+        ({"a": "", "b": "bad"}, 0, [f"copy ({name}): no measurements" for name in "ab"]),
+        (
+            {"sheet": "sample,file,dose\n0,a.txt,1\n17,b.txt,1\n", "a": "", "b": ""},
+            0,
+            ["copy (item 1): no measurements", "copy (no. 17): no measurements"],
+        ),
         (
             {"sheet": "sample,file,dose\na,a*.txt,1\n,b.txt,1\nc,a.txt,1\nc,b.txt,1\n"},
             0,
@@ -201,13 +206,13 @@ async def test_all_mistakes_of_a_form_are_reported_at_once(user: User) -> None:
                 )
             ],
         ),
-        ({"sheet": "sample,file,dose\na,a.txt,high\n"}, 1, ["copy[a]: expected a number, not the text 'high'"]),
+        ({"sheet": "sample,file,dose\na,a.txt,high\n"}, 1, ["copy (a): expected a number, not the text 'high'"]),
         (
             {},
             9,
             [
                 (
-                    "the result out is missing, because copy[a] and 1 more were skipped; "
+                    "the result out is missing, because copy (a) and 1 more were skipped; "
                     "if you need help, ask the people who offer this application"
                 )
             ],

@@ -10,6 +10,7 @@ slices: a slice ends at the latest time at which some shard has had its share of
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
@@ -372,10 +373,35 @@ class MonitoringQueries(BaseQueries):
         items = self._connection.execute(query.where(*_build_item_conditions())).all()
         maps = {item.parent for item in items}
         rows = [row for row in (*top_level, *items) if row.n not in maps]
-        failures = [RunFailure(str(row.name), str(row.cause or row.state), str(row.message or "")) for row in rows]
+        names = self._spell_out_numbers(run, [str(row.name) for row in rows])
+        failures = [
+            RunFailure(name, str(row.cause or row.state), str(row.message or ""))
+            for name, row in zip(names, rows, strict=True)
+        ]
         lines = [*dict.fromkeys(one.describe_for_user() for one in failures or self._find_rejections([run]).values())]
         is_partial = len(rows) > _MAX_DESCRIBED_FAILURES
         return [*lines[:_MAX_DESCRIBED_FAILURES], "Further steps have failed too."] if is_partial else lines
+
+    def _spell_out_numbers(self, run: RunId, names: Sequence[str]) -> list[str]:
+        """Write an index as in `fit[item 1]` for `fit[0]`, and a number from the user's data as in `fit[no. 17]`.
+
+        A number is taken for an index if the same map also has the item 0, and the one before that number.
+        """
+        matches = [re.fullmatch(r"(.+)\[([0-9]{1,18})\]", name) for name in names]
+        siblings = {one[0]: {f"{one[1]}[0]", f"{one[1]}[{max(int(one[2]) - 1, 0)}]"} for one in matches if one}
+        if not siblings:
+            return [*names]
+        is_sibling = self._is_in(tasks.c.name, set[str]().union(*siblings.values()))
+        existing = {*self._connection.scalars(select(tasks.c.name).where(tasks.c.run == run, is_sibling))}
+        spelled = []
+        for name, match in zip(names, matches, strict=True):
+            if match is None:
+                spelled.append(name)
+            elif siblings[name] <= existing:
+                spelled.append(f"{match[1]}[item {int(match[2]) + 1}]")
+            else:
+                spelled.append(f"{match[1]}[no. {match[2]}]")
+        return spelled
 
     def _find_rejections(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
         """Return why each of these runs could not be planned, for those that could not."""

@@ -31,6 +31,8 @@ _USER_TEXTS: dict[str, str] = {
     FailureCause.TIMEOUT: f"it took longer than it may; try less data, or {ASK_FOR_HELP}",
 }
 _SERVER_FAULT = f"the server could not run this, which is not your mistake; try again later, or {ASK_FOR_HELP}"
+_SILENT_FAILURE = f"it has failed without saying why; check your input, or {ASK_FOR_HELP}"
+_ITEM_KEY_PATTERN = re.compile(r"(?<=\w)\[([^\]]+)\]")
 _FIELD_PATTERN = re.compile(r"\Atask '[^']*', [^ :]+: ")
 """Matches where in its definition a template has failed, as in `task 'fit', when: `."""
 _FILTER_PATTERN = re.compile(r"\Athe filter '\w+' needs ")
@@ -124,7 +126,7 @@ class RunFailure:
     def describe_for_user(self) -> str:
         """Return the task and the error in one line for an application's user, without secrets or internal names."""
         task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
-        shown = "" if task == PUBLISH_TASK_NAME else to_single_line(task, MAX_LINE_LENGTH)
+        shown = "" if task == PUBLISH_TASK_NAME else _format_items(to_single_line(task, MAX_LINE_LENGTH))
         return ": ".join(filter(None, (shown, self._explain_to_user()))).replace(f"{LAUNCH_FILES_DIR}/", "")
 
     def _explain_to_user(self) -> str:
@@ -132,16 +134,28 @@ class RunFailure:
             return _USER_TEXTS.get(self.cause, _SERVER_FAULT)
         message = _FIELD_PATTERN.sub("", redact_secrets(strip_control_characters(self.message)))
         message = _FILTER_PATTERN.sub("expected ", message)
+        if self.cause == FailureCause.EXIT:
+            return _get_last_printed_line(message, _MAX_USER_ERROR_LENGTH) or _SILENT_FAILURE
+        if self.task == PUBLISH_TASK_NAME:  # Its message names the tasks that were skipped.
+            message = _format_items(message)
         error = summarize_error(self.cause, message, _MAX_USER_ERROR_LENGTH)
-        is_from_application = self.cause == FailureCause.EXIT or _EXCEPTION_PATTERN.match(error)
-        return error if is_from_application else remove_developer_advice(error)
+        return error if _EXCEPTION_PATTERN.match(error) else remove_developer_advice(error)
+
+
+def _format_items(text: str) -> str:
+    """Write `fit[oslo]` as `fit (oslo)`. A number is left out, because it may be an index that the user never gave."""
+    return _ITEM_KEY_PATTERN.sub(lambda key: "" if key[1].isdecimal() else f" ({key[1]})", text)
+
+
+def _get_last_printed_line(message: str, max_length: int) -> str:
+    printed = message.strip().partition("\n")[2]
+    return to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], max_length)
 
 
 def summarize_error(cause: str, message: str, max_length: int = MAX_LINE_LENGTH) -> str:
     """Return an error in one line. An exit code says little, so the command's last line of stderr is added to it."""
-    first, _, printed = message.strip().partition("\n")
-    summary = to_single_line(first, max_length) or cause
-    last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], max_length)
+    summary = to_single_line(message.strip().partition("\n")[0], max_length) or cause
+    last = _get_last_printed_line(message, max_length)
     if cause != FailureCause.EXIT or not last:
         return summary
     return f"{last} ({summary.removeprefix('the command ended with ')})"
