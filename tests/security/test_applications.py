@@ -343,6 +343,14 @@ async def test_python_application_takes_a_path_only_as_an_upload(gateway: Gatewa
     assert (await gateway.run("eve", "python", {"params": {"sheet": "/etc/passwd"}}))["state"] == "rejected"
 
 
+async def test_python_application_names_the_attachment_that_no_call_got(gateway: Gateway) -> None:
+    files = {
+        "param_files": {"sheet": await gateway.upload("eve", "list.txt", "data.txt")},
+        "attachments": [await gateway.upload("eve", name, name) for name in ("data.txt", "data (1).txt")],
+    }
+    assert (await gateway.run("eve", "python", files))["unused_attachments"] == ["data (1).txt"]
+
+
 async def test_digest_of_another_users_upload_gives_nothing(gateway: Gateway) -> None:
     files = {
         "param_files": {"sheet": await gateway.upload("portal bob", "list.txt", "data.txt")},

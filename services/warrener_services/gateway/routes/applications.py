@@ -44,6 +44,7 @@ from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep,
 from warrener_services.gateway.routes.uploads import attach_param_files
 from warrener_services.gateway.runs.application_files import list_uploaded_params, load_given_files, load_upload
 from warrener_services.gateway.runs.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
+from warrener_services.gateway.runs.unused_input import load_unused_input
 from warrener_services.gateway.storage.run_reader import open_run
 from warrener_services.gateway.storage.transfers import Receiver
 from warrener_services.gateway.workflows.catalog import check_version, parse_param_texts
@@ -70,6 +71,7 @@ class ApplicationView(ResponseModel):
     description: LongString = ""
     params: ResponseList[ParamView] = Field(description="The parameters that it exposes, in the order of its form.")
     attachments: LongString = Field(default="", description="What it takes as further files. Empty if it takes none.")
+    attachments_required: bool = Field(default=False, description="Whether a run needs at least one further file.")
 
 
 class StartApplicationRequest(RequestModel):
@@ -140,6 +142,12 @@ class ApplicationRunDetailView(ApplicationRunView):
 
     errors: ResponseList[LongString] = Field(description="One line for each failure, up to 20 of them.")
     results: ResponseList[ResultFileView] = Field(description="The files that it has published.")
+    unused_attachments: ResponseList[LongString] = Field(
+        default=[], description="The further files that no task of a successful run was given."
+    )
+    sheet_notes: ResponseList[LongString] = Field(
+        default=[], description="What was left out of the uploaded sheets, as in `sheet.csv: skipped line 3`."
+    )
 
 
 class ApplicationRunPage(ResponseModel):
@@ -155,6 +163,10 @@ class _Application(NamedTuple):
     spec: ApplicationSpec
     description: str
     params: Mapping[str, ParamSpec]
+
+    @property
+    def needs_attachments(self) -> bool:
+        return bool(self.spec.attachments) and self.spec.attachments_required
 
 
 _applications: LRUCache[str, _Application | None] = LRUCache(MAX_WORKFLOWS)
@@ -198,6 +210,8 @@ async def start_application(
     request = await _add_kept_files(gateway, request, row, problems)
     problems += _find_unoffered_values(request, application)
     params = await asyncio.to_thread(_read_params, request, application, problems)
+    if application.needs_attachments and not (request.attachments or request.kept_attachments):
+        problems.append("attachments: choose at least one file")
     if problems:
         raise InvalidWorkflowError(problems)
     definition, params = await _build_definition(gateway, row, application, request, params)
@@ -228,10 +242,18 @@ async def list_application_runs(
 @router.get("/application-runs/{run}", summary="Get a run of an application, with its results")
 async def get_application_run(run: RunIdParam, gateway: GatewayDep) -> ApplicationRunDetailView:
     """Return a run's state and results. If a maintainer has continued the run, the latest run is described."""
-    view = await _load_run_view(gateway, run)
+    row = await gateway.read(lambda tx: _find_launched_run(tx, run))
+    (view,) = await _build_run_views(gateway, [row])
+    unused = await load_unused_input(gateway, row)
     errors = await gateway.read(lambda tx: tx.monitoring.describe_failures(RunId(view.id))) if view.error else []
     files = await (await open_run(gateway, view.id)).list_published() if view.finished_at else []
-    return ApplicationRunDetailView(**dict(view), errors=errors, results=[*map(ResultFileView.from_row, files)])
+    return ApplicationRunDetailView(
+        **dict(view),
+        errors=errors,
+        results=[*map(ResultFileView.from_row, files)],
+        unused_attachments=unused.attachments,
+        sheet_notes=unused.sheet_notes,
+    )
 
 
 @router.post("/application-runs/{run}/cancel", status_code=202, summary="Cancel a run of an application")
@@ -371,6 +393,7 @@ def _build_view(row: ScheduleRow, application: _Application) -> ApplicationView:
         description=application.description,
         params=params,
         attachments=application.spec.attachments,
+        attachments_required=application.needs_attachments,
     )
 
 

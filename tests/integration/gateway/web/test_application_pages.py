@@ -119,12 +119,31 @@ def list_texts(page: BeautifulSoup, selector: str) -> list[str]:
 
 async def test_all_results_download_as_one_archive(user: User) -> None:
     run = await user.run(**await user.describe_files(SHEET.replace("\nb,", "\nb:<i>,")))
+    assert (run["unused_attachments"], run["sheet_notes"]) == ([], [])
     (link,) = (await user.fetch(f"/application-runs/{run['id']}")).select("#run-published .card-aside a")
     assert (link.get_text(), link.get("download")) == ("Download all", None)
     response = await user.http.get(str(link["href"]))
     assert response.headers["content-disposition"] == f"attachment; filename*=UTF-8''copy-{run['id'][:8]}.zip"
     assert "content-encoding" not in response.headers
     assert await user.read_archive(run["id"]) == {"out/a.txt": b"good a\n", "out/b__i_.txt": b"good b\n"}
+
+
+async def test_run_says_which_files_and_lines_it_has_not_used(user: User) -> None:
+    files = await user.describe_files(SHEET.replace("\nb,", "\n#b,"))
+    files["attachments"].append(await user.upload("a (1).txt", "good copy\n"))
+    for _ in ("computed", "cached"):
+        page = await user.fetch(f"/application-runs/{(await user.run(**files))['id']}")
+        assert list_texts(page, "#unused-input p") == [
+            "No step was given these files: a (1).txt, b.txt",
+            "sheet.csv: skipped line 3",
+            "A line that starts with # is a comment.",
+        ]
+
+
+async def test_run_needs_its_attachments(user: User) -> None:
+    assert len((await user.fetch("/applications/copy")).select("[name=attachments][required]")) == 1
+    response = await user.start(param_files={"sheet": await user.upload("sheet.csv", SHEET)})
+    assert response.json()["problems"] == ["attachments: choose at least one file"]
 
 
 async def test_corrected_run_keeps_the_other_files_and_the_values(user: User) -> None:
@@ -172,8 +191,8 @@ async def test_all_mistakes_of_a_form_are_reported_at_once(user: User) -> None:
     response = await user.start(param_texts={"count": "9", "tags": "[a", "label": "!", "other": "1"})
     problems = response.json()["problems"]
     names = [problem.partition(":")[0].removeprefix("params.") for problem in problems]
-    assert names == ["other", "sheet", "label", "count", "tags"]
-    assert problems[-1] == "params.tags: write a list as [first, second]"
+    assert names == ["other", "sheet", "label", "count", "tags", "attachments"]
+    assert problems[-2] == "params.tags: write a list as [first, second]"
 
 
 @pytest.mark.parametrize(

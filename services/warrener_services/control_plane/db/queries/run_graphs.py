@@ -259,6 +259,18 @@ class RunGraphQueries(BaseQueries):
         query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE, spec, tasks.c.output, tasks.c.cause)
         return self._fetch_all(TaskValues, query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
 
+    def list_unskipped_specs(self, run: RunId, after: int, limit: int) -> list[tuple[int, str]]:
+        """Return the number and the spec of the first tasks after a task number, except for skipped ones."""
+        query = select(tasks.c.n, tasks.c.spec).where(tasks.c.run == run, tasks.c.n > after)
+        query = query.where(tasks.c.state != TaskState.SKIPPED).order_by(tasks.c.n).limit(limit)
+        return [(n, spec) for n, spec in self._connection.execute(query)]
+
+    def list_map_notes(self, run: RunId, limit: int) -> list[str]:
+        """Return the warnings of the first maps that have left out parts of their tables."""
+        query = select(tasks.c.message).where(tasks.c.run == run, _has_flag(TaskFlag.HAS_NOTE), tasks.c.message != "")
+        query = query.where(tasks.c.spec.contains('"for_each":')).order_by(tasks.c.n).limit(limit)
+        return [*self._connection.scalars(query)]
+
 
 def _get_sample(name: str, wait_state: str | None) -> str:
     if wait_state is not None:
