@@ -129,7 +129,7 @@ async def test_all_results_download_as_one_archive(user: User) -> None:
 
 
 async def test_run_says_which_files_and_lines_it_has_not_used(user: User) -> None:
-    files = await user.describe_files(SHEET.replace("\nb,", "\n#b,"))
+    files = await user.describe_files("sample,file,dose\na,a.txt,1\n#b,b.txt\n")
     files["attachments"].append(await user.upload("a (1).txt", "good copy\n"))
     for _ in ("computed", "cached"):
         page = await user.fetch(f"/application-runs/{(await user.run(**files))['id']}")
