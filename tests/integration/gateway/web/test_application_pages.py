@@ -200,10 +200,11 @@ async def test_all_mistakes_of_a_form_are_reported_at_once(user: User) -> None:
     [
         ({"a": "", "b": "bad"}, 0, [f"copy ({name}): no measurements" for name in "ab"]),
         (
-            {"sheet": "sample,file,dose\n0,a.txt,1\n17,b.txt,1\n", "a": "", "b": ""},
+            {"sheet": "sample,file,dose\n0,a.txt,1\n1,a.txt,1\n17,b.txt,1\n", "a": "", "b": ""},
             0,
-            ["copy (item 1): no measurements", "copy (no. 17): no measurements"],
+            [f"copy ({name}): no measurements" for name in ("item 1", "item 2", "no. 17")],
         ),
+        ({"sheet": "sample,file,dose\n0,a.txt,1\n", "a": ""}, 0, ["copy: no measurements"]),
         (
             {"sheet": "sample,file,dose\na,a*.txt,1\n,b.txt,1\nc,a.txt,1\nc,b.txt,1\n"},
             0,

@@ -385,10 +385,11 @@ class MonitoringQueries(BaseQueries):
     def _spell_out_numbers(self, run: RunId, names: Sequence[str]) -> list[str]:
         """Write an index as in `fit[item 1]` for `fit[0]`, and a number from the user's data as in `fit[no. 17]`.
 
-        A number is taken for an index if the same map also has the item 0, and the one before that number.
+        A number is taken for an index if the same map also has the item 0, and the neighbour of that number. The
+        item 0 without a neighbour is usually the only one, and needs no number.
         """
         matches = [re.fullmatch(r"(.+)\[([0-9]{1,18})\]", name) for name in names]
-        siblings = {one[0]: {f"{one[1]}[0]", f"{one[1]}[{max(int(one[2]) - 1, 0)}]"} for one in matches if one}
+        siblings = {one[0]: {f"{one[1]}[0]", f"{one[1]}[{abs(int(one[2]) - 1)}]"} for one in matches if one}
         if not siblings:
             return [*names]
         is_sibling = self._is_in(tasks.c.name, set[str]().union(*siblings.values()))
@@ -399,6 +400,8 @@ class MonitoringQueries(BaseQueries):
                 spelled.append(name)
             elif siblings[name] <= existing:
                 spelled.append(f"{match[1]}[item {int(match[2]) + 1}]")
+            elif match[2] == "0":
+                spelled.append(match[1])
             else:
                 spelled.append(f"{match[1]}[no. {match[2]}]")
         return spelled
