@@ -281,12 +281,12 @@ async def test_items_steps_and_results_leave_out_helper_tasks(store: Store) -> N
 
     def check(tx: Transaction) -> None:
         assert sorted(zip(*tx.graphs.list_items(run, range(3, 9)), strict=True)) == [
-            (3, 3, "merge[A]", "succeeded", 0),
-            (4, 4, "merge[C]", "succeeded", 0),
-            (5, 5, "plot", "succeeded", 0),
-            (7, 7, "merge[B%]", "failed", 0),
+            (3, 3, "merge[A]", "succeeded", 0, "A"),
+            (4, 4, "merge[C]", "succeeded", 0, "C"),
+            (5, 5, "plot", "succeeded", 0, ""),
+            (7, 7, "merge[B%]", "failed", 0, "B%"),
         ]
-        assert tx.graphs.list_items(run, range(6, 7)) == ([], [], [], [], [])
+        assert tx.graphs.list_items(run, range(6, 7)) == ([], [], [], [], [], [])
         assert [name for name, _ in tx.graphs.list_steps(run, 9)] == ["align", "merge"]
         assert [tx.graphs.list_result_numbers(run, steps) for steps in (["merge"], [])] == [[3, 4, 7], [5]]
         assert tx.graphs.list_values(run, [5], with_spec=False) == [(5, "plot", "succeeded", None, None, "1", None)]

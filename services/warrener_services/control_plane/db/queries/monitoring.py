@@ -388,7 +388,7 @@ class MonitoringQueries(BaseQueries):
         A number is taken for an index if the same map also has the item 0, and the neighbour of that number. The
         item 0 without a neighbour is usually the only one, and needs no number.
         """
-        matches = [re.fullmatch(r"(.+)\[([0-9]{1,18})\]", name) for name in names]
+        matches = [re.fullmatch(r"^(.+)\[([0-9]{1,18})\]", name) for name in names]
         siblings = {one[0]: {f"{one[1]}[0]", f"{one[1]}[{abs(int(one[2]) - 1)}]"} for one in matches if one}
         if not siblings:
             return [*names]

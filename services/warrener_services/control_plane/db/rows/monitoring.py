@@ -32,7 +32,7 @@ _USER_TEXTS: dict[str, str] = {
 }
 _SERVER_FAULT = f"the server could not run this, which is not your mistake; try again later, or {ASK_FOR_HELP}"
 _SILENT_FAILURE = f"it has failed without saying why; check your input, or {ASK_FOR_HELP}"
-_ITEM_KEY_PATTERN = re.compile(r"(?<=\w)\[([^\]]+)\]")
+_ITEM_KEY_PATTERN = re.compile(r"(?<=\w)\[([^\]]{1,200})\]")
 _FIELD_PATTERN = re.compile(r"\Atask '[^']*', [^ :]+: ")
 """Matches where in its definition a template has failed, as in `task 'fit', when: `."""
 _FILTER_PATTERN = re.compile(r"\Athe filter '\w+' needs ")
