@@ -7,6 +7,7 @@ application:
   title: Dose-response curves
   params: [compounds, unit]
   attachments: Measurements
+  attachments_required: true
 
 params:
   compounds: {type: file, description: "A CSV file with the columns compound and file, which names the compound's measurements."}

@@ -28,7 +28,7 @@ class ApplicationSpec(SpecModel):
     """The parameters that users may set, in the order of the form. All others keep their defaults."""
     attachments: str = Field(default="", max_length=200)
     """The label of a field for further files, such as those that the cells of a sheet name."""
-    attachments_required: bool = True
+    attachments_required: bool = False
     """Whether a run needs at least one such file."""
 
 

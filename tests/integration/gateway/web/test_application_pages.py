@@ -28,7 +28,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 WORKFLOW = """
 workflow: copy
-application: {title: Copy files, params: [sheet, label, count, tags, minimum], attachments: Measurements}
+application:
+  title: Copy files
+  params: [sheet, label, count, tags, minimum]
+  attachments: Measurements
+  attachments_required: true
 params:
   sheet: {type: file}
   label: {type: string, default: plain, pattern: "[^!]*"}
