@@ -141,7 +141,7 @@ async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServe
     assert (poll.json()["status"], poll.json()["regions"]) == (404, {})
 
     for user, project in (("sam", "north"), ("zoe", "hidden-lab")):
-        await ui_server.http.put(f"/api/v1/projects/{project}/members/group/owners", json={"role": "maintainer"})
+        await ui_server.http.put(f"/api/v1/projects/{project}/members/user/new", json={"role": "maintainer"})
         (await ui_server.http.delete(f"/api/v1/projects/{project}/members/user/{user}")).raise_for_status()
     async with asyncio.timeout(60):
         for stream in streams.values():
