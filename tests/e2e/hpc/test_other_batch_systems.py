@@ -91,6 +91,7 @@ def site(request, tmp_path):
         yield opened
     finally:
         opened.kill_server()
+        (opened.directory / "submitted").unlink(missing_ok=True)  # This ends a wrapper that withholds a reply.
         sshd.stop()
         server.stop()
 
