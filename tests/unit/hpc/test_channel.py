@@ -7,13 +7,17 @@ import subprocess
 import sys
 from asyncio.subprocess import PIPE
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from tests.support.waiting import wait_until
 from warrener.core.errors import UnavailableError
+from warrener.model.ids import AttemptRef
+from warrener.targets.base import JobHandle
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT, build_helper_archive
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
+from warrener_plugins.hpc.remote.target import RemoteTarget
 
 
 @pytest.mark.parametrize(
@@ -76,3 +80,18 @@ async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up"])
     channel.close()
     await remote.communicate()
+
+
+async def test_closed_target_stops_retrying_its_cleanups() -> None:
+    async def connect():
+        has_tried.set()
+        raise UnavailableError("the host is down")
+
+    has_tried = asyncio.Event()
+    others = asyncio.all_tasks()
+    target = RemoteTarget(connect, Random(0))
+    caller = asyncio.create_task(target.clean_up(JobHandle(AttemptRef("a" * 16, 0, 1), "")))
+    await has_tried.wait()
+    caller.cancel()
+    target.close()
+    await wait_until(lambda: asyncio.all_tasks() <= others, timeout_s=10)

@@ -23,16 +23,25 @@ class CallBatcher(Generic[T]):
         self._semaphore = asyncio.Semaphore(concurrency)
         self._items: list[T] = []
         self._next: asyncio.Task[Sequence[str | None]] | None = None
+        self._batches: set[asyncio.Task[Sequence[str | None]]] = set()
 
     async def run(self, item: T) -> None:
         """Wait until an item has been processed. Raises `OSError` if that has failed."""
         if self._next is None or len(self._items) >= _MAX_ITEMS:
             self._items = []
             self._next = asyncio.create_task(self._run_batch(self._items))
+            self._batches.add(self._next)
+            self._next.add_done_callback(self._batches.discard)
         index = len(self._items)
         self._items.append(item)
         if (error := (await asyncio.shield(self._next))[index]) is not None:
             raise OSError(error)
+
+    def cancel(self) -> None:
+        """Give up the items in progress. Cancelling their callers does not do that."""
+        self._next = None
+        for batch in self._batches:
+            batch.cancel()
 
     async def _run_batch(self, items: list[T]) -> Sequence[str | None]:
         async with self._semaphore:

@@ -151,6 +151,8 @@ class RemoteTarget:
 
     def close(self) -> None:
         """Close the channel. The remote jobs keep running."""
+        self._kills.cancel()  # A retry would open another channel, which nobody closes.
+        self._cleanups.cancel()
         if self._channel is not None:
             self._channel.close()
 
