@@ -217,6 +217,7 @@ class SshTargetProvider(_HpcTargetProvider):
         )
         target = RemoteTarget(partial(self._connect_worker, connect), SystemRandom())
         target.on_stall = self._report_stall
+        self._cleanups.callback(target.close)
         if self.settings.pilot_config is not None:
             self._cleanups.push_async_callback(target.release_pilots)
         return target
