@@ -300,7 +300,8 @@ def test_server_stays_for_later_commands_until_one_differs(project: Path, monkey
     assert fewer_workers != workers
     with Client() as client:  # The idle scheduler must not start the runs of a schedule.
         client.deploy(workflow | {"schedule": {"cron": "* * * * *"}})
-        wait_until_sync(lambda: not any(worker.state == "up" for worker in client.list_workers()))
+        with closing(sqlite3.connect(project / ".warrener/warrener.db")) as database:
+            assert set(database.execute("SELECT leader FROM shards")) == {(None,)}
     monkeypatch.setenv("SSH_AUTH_SOCK", "/another/agent")
     with connect(project, read_only=True):
         second = get_server_pid(project)
@@ -403,6 +404,7 @@ def test_server_stays_for_the_linked_run_that_a_rerun_starts(project: Path) -> N
     assert json.loads(terminal.check_output("status", "last", "--json"))["state"] == "succeeded"
 
 
+@pytest.mark.slow
 def test_idle_servers_give_way_unless_they_have_deployments(project, tmp_path, monkeypatch):
     monkeypatch.setenv(IDLE, "1h")
     pids = []
