@@ -325,7 +325,8 @@ def test_full_disk_is_explained_and_the_advice_frees_it(project: Project, reques
     project.write("w.yaml", tasks={"t": {"shell": "true"}})
     project.run("warrener", "run", "w.yaml")  # The latest run keeps its files.
     project.run("warrener", "clean", "--yes")
-    assert shutil.disk_usage(disk).free > 4 * 2**20
+    helper_kib = int(subprocess.check_output(["du", "-sk", *disk.glob("*/bin")]).split()[0])
+    assert shutil.disk_usage(disk).used < helper_kib * 2**10 + 2**19
 
 
 def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project) -> None:
@@ -336,8 +337,8 @@ def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project
 def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:
     project.write("w.yaml", tasks={"t": {"shell": "true"}})
     for flags, message in {
-        ("slrum",): "installed: kubernetes, local, slurm",
-        ("hpc:/scratch",): "--target: write local, slurm",
+        ("slrum",): "kubernetes, local, sge, sge+ssh, slurm",
+        ("hpc:/scratch",): "--target: write local; slurm",
         ("ssh://127.0.0.1:1",): "refused",
         ("ssh://HPC/root/jobs",): "Permission denied",
         (CLUSTER, "--batch-options=--partiton=x"): "unrecognized option",
