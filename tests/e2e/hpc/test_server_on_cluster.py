@@ -39,7 +39,8 @@ def project(slurm: SlurmServer) -> Iterator[Project]:
         opened.link_installation()
         opened.env["WARRENER_IDLE_TIMEOUT"] = "1s"
         (opened.directory / "in.txt").write_text("a\n")
-        first = "echo first >>~/started; until [ -e ~/go ]; do sleep 0.1; done; tr a b <in.txt >middle.txt"
+        # Written as `~/go`, the file would count for the cache.
+        first = "echo first >>~/started; until (cd; [ -e go ]); do sleep 0.1; done; tr a b <in.txt >middle.txt"
         tasks = {
             "first": {"inputs": "in.txt", "outputs": "middle.txt", "shell": first},
             "second": {
