@@ -229,6 +229,16 @@ def ignore_in_git(sides: Directories, patterns: str) -> None:
     (sides.here / ".git/info/exclude").write_text(patterns)
 
 
+def test_ignored_directory_is_named_unless_all_of_it_has_come_from_the_host(sides: Directories) -> None:
+    ignore_in_git(sides, "data\nresults")
+    write(sides.here, {"data/raw": "1"})
+    write(sides.there, {"data/made": "2", "results/table": "3"})
+    sides.receive("data/made", "results/table")
+    sides.messages.clear()
+    sides.send()
+    assert sides.messages[0].startswith("Not sent, because Git ignores it: data. ")
+
+
 def test_input_that_git_ignores_is_sent_and_the_rest_is_named(sides: Directories) -> None:
     ignore_in_git(sides, "data\nscratch\nlink")
     write(sides.here, {"data/a": "1", "data/b": "", "data/c": "", "scratch/x/y": "", ".warrenerignore": "c"})

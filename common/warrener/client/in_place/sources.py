@@ -68,6 +68,19 @@ def list_project_files(project: Path, list_inputs: Callable[[], Collection[str]]
     return ProjectFiles(names, names - usual, outermost)
 
 
+def drop_transferred(project: Path, left_out: Mapping[str, str], transferred: Collection[str]) -> dict[str, str]:
+    """Return what is left out, except for files and directories that have wholly come from the host, as results do."""
+    directories = {parent for name in transferred for parent in iter_parents(name)}
+
+    def is_on_host(name: str) -> bool:
+        if name not in directories:
+            return name in transferred
+        files = (path for path in (project / name).rglob("*") if not path.is_dir())
+        return all(str(path.relative_to(project)) in transferred for path in files)
+
+    return {name: origin for name, origin in left_out.items() if not is_on_host(name)}
+
+
 def describe_left_out(left_out: Mapping[str, str]) -> Iterator[str]:
     """Yield the notices that name what is not sent."""
     for origin, advice in (("Git", f" To send one, add the line !PATH to {IGNORE_FILE}."), (IGNORE_FILE, "")):

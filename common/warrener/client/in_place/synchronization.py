@@ -14,6 +14,7 @@ from warrener.client.in_place.comparison import ABSENT, NOT_A_FILE, Change, Plan
 from warrener.client.in_place.record import TransferRecord, has_record, open_record
 from warrener.client.in_place.sources import (
     describe_left_out,
+    drop_transferred,
     find_credentials,
     format_paths,
     list_deleted,
@@ -110,9 +111,7 @@ class Synchronization:
         if credentials := find_credentials(project, sent):
             declared = {*list_declared()}
             reject_credentials(project, {name: found for name, found in credentials.items() if name not in declared})
-        # What has come from the host, such as a directory of results, is there already.
-        received = {path for name in others for path in (name, *iter_parents(name))}
-        for notice in describe_left_out({name: left_out[name] for name in left_out.keys() - received}):
+        for notice in describe_left_out(drop_transferred(project, left_out, recorded)):
             self._notify(notice)
         if self._plan.kept:
             self._notify(

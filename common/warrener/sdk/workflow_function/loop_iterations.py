@@ -114,7 +114,8 @@ def _list_enclosing_loops(filename: str, code: CodeType, offset: int) -> list[tu
     line, end_line, column, end_column = next(islice(code.co_positions(), offset // 2, None))
     if line is None or end_line is None or column is None or end_column is None:
         return []
-    start, end = (line, column), (end_line, end_column)
+    start = (line, column)
+    end = (end_line, end_column)
     return [body.names for body in _list_bodies(filename) if body.start <= start and end <= body.end]
 
 

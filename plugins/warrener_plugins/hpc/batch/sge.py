@@ -220,7 +220,8 @@ def _parse_history(result: HostCommandResult) -> JobStatusResult:
 
 def _parse_record(record: Mapping[str, str]) -> BatchJobStatus:
     """Convert an accounting record. Its `exit_status` is 0 even if the job never started, so only `failed` counts."""
-    number, task = record["jobnumber"], int(record["taskid"])
+    number = record["jobnumber"]
+    task = int(record["taskid"])
     failure = record["failed"].split()[0]
     cause = _blame_limit(record) if failure == _LIMIT_FAILURE else _CAUSE_BY_FAILURE.get(failure, "node_failure")
     state = f"exit status {record.get('exit_status')}" if failure == "0" else summarize_output(record["failed"])

@@ -100,7 +100,8 @@ async def _solve(
 
 def _has_virtual_package(condition: str) -> bool:
     """Return whether this host has a virtual package such as `__cuda=12`, in that version or a later one."""
-    name, version, build, *_ = *condition.split("="), "", ""
+    name, _, requirement = condition.partition("=")
+    version, _, build = requirement.partition("=")
     detected = (one.into_generic() for one in rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides.from_env()))
     found = next((one for one in detected if one.name.normalized == name), None)
     if found is None:
